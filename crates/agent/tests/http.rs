@@ -29,6 +29,7 @@ fn view() -> View {
         swapping: false,
         promoting: false,
         promotion_moved_at: None,
+        rewound_wal_end: None,
     }
 }
 

@@ -248,4 +248,7 @@ pub struct View {
     /// When that promotion last made progress. It may have much to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
+    /// Where the WAL files of a rewound directory end, while it neither accepts connections nor streams.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewound_wal_end: Option<Lsn>,
 }

@@ -127,7 +127,7 @@ impl Program {
         self.run_to_any_end(|_| Sample::fixed(bound), line).await
     }
 
-    async fn run_to_any_end(
+    pub(crate) async fn run_to_any_end(
         &self,
         mut sample: impl FnMut(i32) -> Sample,
         mut line: impl FnMut(&str),

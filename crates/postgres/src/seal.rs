@@ -36,8 +36,8 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// How long to wait until all WAL is replayed. After that, its end is read from the files: other members wait for the
 /// answer, and the replay of a long backlog takes minutes.
 const BACKLOG: Duration = Duration::from_millis(150);
-/// Timeout for reading the files of a long backlog.
-const READ: Duration = Duration::from_secs(3600);
+/// How long the reader of a backlog may do nothing.
+const READ: Duration = Duration::from_secs(120);
 
 /// Why a seal failed.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::process_work::ProcessWork;
+
 /// The longest time between two samples.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -21,6 +23,11 @@ pub struct Sample {
 }
 
 impl Sample {
+    /// For a program, which makes progress as long as it or its children use the processor.
+    pub fn of_program(pid: i32, patience: Duration) -> Self {
+        Self { position: ProcessWork::of_program(pid).map(|work| work.run_time), patience }
+    }
+
     /// For work without visible progress, which gets a fixed timeout.
     pub fn fixed(bound: Duration) -> Self {
         Self { position: Some(0), patience: bound }

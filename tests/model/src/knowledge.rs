@@ -290,6 +290,7 @@ impl Knowledge {
             swapping: own.swapping,
             promoting: false,
             promotion_moved_at: None,
+            rewound_wal_end: None,
         }
     }
 }

@@ -106,6 +106,8 @@ impl World {
             Some(Some((epoch, boot))) if *boot == pod.boot => Route::Here { epoch: *epoch },
             Some(_) => Route::Elsewhere,
         };
+        let lacks_stream = member.promise.catching_up.is_some()
+            && member.standby().is_some_and(|standby| standby.conn.is_none());
         Some(View {
             member: member.id(),
             pod_uid: format!("uid-{}", pod.boot),
@@ -123,6 +125,11 @@ impl World {
             // The view shows PostgreSQL as busy for as long.
             promoting: false,
             promotion_moved_at: None,
+            rewound_wal_end: member
+                .data
+                .as_ref()
+                .filter(|_| lacks_stream)
+                .map(|data| data.wal.position().lsn),
         })
     }
 

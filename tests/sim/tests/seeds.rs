@@ -17,8 +17,9 @@ fn faults_break_no_invariant() {
 }
 
 /// Seeds that failed once. A change of the simulator makes other worlds of them, so the first has a scenario as well,
-/// `former-leader-acknowledges-late`. In the second a leader raises its epoch while its pod is deleted by force.
-const FAILED_ONCE: [u64; 2] = [772_977, 1_797_942_928];
+/// `former-leader-acknowledges-late`. In the second a leader raises its epoch while its pod is deleted by force. In the
+/// third a leader removes the WAL that a rewound member needs.
+const FAILED_ONCE: [u64; 3] = [772_977, 1_797_942_928, 7412];
 
 #[test]
 fn seeds_that_failed_once_break_no_invariant() {

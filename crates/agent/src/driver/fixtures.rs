@@ -62,6 +62,7 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         swapping: false,
         promoting: false,
         promotion_moved_at: None,
+        rewound_wal_end: None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ha::{Instant, Position, Standby};
 use postgres::command::controldata::{self, ControlData};
+use postgres::command::waldump::WalReader;
 use postgres::rejecting_standby;
 
 use crate::clock;
@@ -45,15 +46,22 @@ impl RejectingStandby {
             *self = Self { run: facts.run, rejected_before, ..Self::default() };
         }
         let since = *self.since.get_or_insert(now);
-        let recovers =
-            context.layout.standby_signal().exists() && context.promise.get().catching_up.is_none();
-        if !recovers || (!self.rejected_before && now.since(since) < USUAL_START) {
+        let is_early = !self.rejected_before && now.since(since) < USUAL_START;
+        if is_early || !context.layout.standby_signal().exists() {
             return Ok(None);
         }
+        let is_rewound = context.promise.get().catching_up.is_some();
         if self.read_at.is_none_or(|at| now.since(at) >= PERIOD) {
             self.read_at = Some(now);
             let control = controldata::read(&context.binaries()?, &context.layout.data(), CONTROL).await?;
-            self.reached = (!control.backup_pending).then(|| reached(&control)).max(self.reached);
+            if is_rewound {
+                measure_rewound_wal(context, &control, facts.run).await?;
+            } else {
+                self.reached = (!control.backup_pending).then(|| reached(&control)).max(self.reached);
+            }
+        }
+        if is_rewound {
+            return Ok(None);
         }
         self.reached = facts.end.max(self.reached);
         let Some(Position { timeline, lsn }) = self.reached else { return Ok(None) };
@@ -71,6 +79,16 @@ impl RejectingStandby {
             answers: false,
         }))
     }
+}
+
+/// Notes where the WAL files of a rewound directory end, unless it streams. The protocol compares that with the WAL
+/// that the leader still has.
+async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64) -> anyhow::Result<()> {
+    let reader = WalReader::new(&context.binaries()?, &context.layout.data(), control.segment);
+    let streams = rejecting_standby::has_walreceiver(&context.layout, &context.config.cluster)?;
+    let end = if streams { None } else { reader.end_around(reached(control), CONTROL).await? };
+    context.server_facts.update(|facts| facts.rewound_wal_end = end.filter(|_| facts.run == run));
+    Ok(())
 }
 
 /// How far recovery has come at least.

@@ -21,6 +21,8 @@ pub(crate) struct ServerFacts {
     pub(crate) detached: bool,
     /// The end of the local log, as shown by the seal.
     pub(crate) end: Option<Position>,
+    /// See [`ha::View::rewound_wal_end`].
+    pub(crate) rewound_wal_end: Option<Lsn>,
     /// Who may connect. It is set to `Open` before anybody can.
     pub(crate) gate: Gate,
     /// This agent process has closed the gate in this run and not opened it since, so no client from before can still
@@ -53,6 +55,7 @@ impl ServerFacts {
             upstream: None,
             detached: false,
             end: None,
+            rewound_wal_end: None,
             gate: Gate::Closed,
             closed_by_this_agent: false,
             stopping: false,

@@ -43,6 +43,7 @@ pub(crate) fn gather(context: &Context, around: LoopState) -> Option<View> {
         swapping: around.swapping,
         promoting: around.promoting,
         promotion_moved_at: context.act_progress.moved_at().filter(|_| around.promoting),
+        rewound_wal_end: context.server_facts.get().rewound_wal_end,
     })
 }
 

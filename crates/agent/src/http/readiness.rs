@@ -127,6 +127,7 @@ mod tests {
             swapping: false,
             promoting: false,
             promotion_moved_at: None,
+            rewound_wal_end: None,
         }
     }
 

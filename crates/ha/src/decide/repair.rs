@@ -64,6 +64,18 @@ pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     }
 }
 
+/// Stops a rewound directory if the leader has removed the WAL that would make it consistent. PostgreSQL would
+/// ask for that WAL for ever. The stopped directory is then cloned anew. Returns whether it was stopped.
+pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
+    let needs = ctx.view.promise.catching_up.and(ctx.view.rewound_wal_end);
+    let removed = needs.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins);
+    let Some((needs, begins)) = removed else { return false };
+    ctx.memory.attempts = ATTEMPTS;
+    ctx.because(Reason::WalRemoved { needs, begins });
+    ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
+    true
+}
+
 /// Whether this copy was rewound to a leader that was replaced before the copy was consistent. It may hold WAL
 /// that the new leader lacks, and nobody can measure that, so it must never stream from the new leader. It is
 /// treated like an unfinished rewind (P12).

@@ -45,7 +45,9 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
                 ctx.because(Reason::Superseded { epoch: ctx.epoch() });
                 ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
             }
-            stop_if_source_is_replaced(ctx);
+            if !repair::stop_if_never_consistent(ctx) {
+                stop_if_source_is_replaced(ctx);
+            }
             ctx.wait_for(Awaited::Recovery);
         }
         Postgres::Absent => clone_leader(ctx),

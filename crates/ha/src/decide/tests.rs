@@ -88,6 +88,7 @@ fn view(n: u64, record: Record, postgres: Postgres) -> View {
         swapping: false,
         promoting: false,
         promotion_moved_at: None,
+        rewound_wal_end: None,
     }
 }
 

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::binaries::Binaries;
-use crate::process_work::ProcessWork;
 use crate::program::{Program, ProgramError};
 use crate::stall::Sample;
 
@@ -19,7 +18,7 @@ pub async fn check(
     patience: Duration,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<(), ProgramError> {
-    let sample = |pid| Sample { position: ProcessWork::of_program(pid).map(|work| work.run_time), patience };
+    let sample = |pid| Sample::of_program(pid, patience);
     let program = Program::new(binaries.program("pg_checksums"))
         .arg("--check")
         .arg("--progress")

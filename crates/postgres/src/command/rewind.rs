@@ -18,7 +18,6 @@ use crate::conninfo::{Purpose, Upstream};
 use crate::durable::{self, DurableError};
 use crate::durable_file::{DurableFile, DurableFileError};
 use crate::layout::Layout;
-use crate::process_work::ProcessWork;
 use crate::program::{Program, ProgramError};
 use crate::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
@@ -74,7 +73,6 @@ pub enum RecoveryError {
 }
 
 const CONTROL: Duration = Duration::from_secs(10);
-const READ: Duration = Duration::from_secs(3600);
 
 /// The last message of the program before it changes anything, with `--progress` (`pg_rewind.c`: "the point of no
 /// return"; checked on 15, 17 and 18). Before that, it connects, finds the last common checkpoint, lists files and
@@ -117,7 +115,7 @@ pub async fn rewind(
     let mut found = Rewound::From { diverged: None };
     let mut touched = false;
     // This includes the server that the program starts to recover the directory.
-    let sample = |pid| Sample { position: ProcessWork::of_program(pid).map(|work| work.run_time), patience };
+    let sample = |pid| Sample::of_program(pid, patience);
     let ran = Program::new(binaries.program("pg_rewind"))
         .option("--target-pgdata", layout.data())
         .option("--source-server", upstream.conninfo(incarnation, Purpose::Rewind, Some(SUPERUSER)))
@@ -163,13 +161,13 @@ pub async fn finish_recovery(
     }
     if let Some(replayed) = control.minimum_recovery_end {
         let reader = WalReader::new(binaries, &layout.data(), control.segment);
-        if end_after(&reader, replayed, READ).await? <= replayed {
+        if end_after(&reader, replayed, patience).await? <= replayed {
             return Ok(());
         }
     }
     let signal = layout.standby_signal();
     durable::run_file_work_in_order(&signal.clone(), move || durable::remove(&signal)).await?;
-    let sample = |pid| Sample { position: ProcessWork::of_program(pid).map(|work| work.run_time), patience };
+    let sample = |pid| Sample::of_program(pid, patience);
     // Without `standby.signal` and without input, it replays everything, writes a checkpoint and ends.
     Program::new(binaries.program("postgres"))
         .arg("--single")

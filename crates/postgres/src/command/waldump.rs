@@ -3,6 +3,7 @@
 //! Only the files show where local WAL ends (P8). A failure of the program must never count as the end. Tested by
 //! `tests/servers/seal.rs`, too.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,6 +15,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use super::controldata::{ClusterState, ControlData};
 use crate::binaries::Binaries;
 use crate::program::{Program, ProgramError};
+use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
 /// `pg_waldump` begins to read at least this far before a position. It then compares each record with the previous one,
@@ -188,6 +190,19 @@ impl WalReader {
         Ok(read.filter(|(first, _)| *first < received.lsn).map(|(_, end)| end))
     }
 
+    /// Finds the end of WAL on the timeline of `position`, also if the files end before that position. `None` if the
+    /// timeline has no record here.
+    pub async fn end_around(&self, position: Position, bound: Duration) -> Result<Option<Lsn>, WalReadError> {
+        let segments = self.list_segments().map_err(WalReadError::Files)?;
+        let (timeline, last) = (position.timeline, self.segment.segment(position.lsn));
+        for (_, number) in segments.range((timeline, 0)..=(timeline, last)).rev() {
+            if let Some((_, end)) = self.range(timeline, Lsn(number * self.segment.bytes()), bound).await? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
+    }
+
     /// The start of the first record at or after `from`, and the end of the last valid one. `None` if there is no
     /// record.
     async fn range(
@@ -198,7 +213,8 @@ impl WalReader {
     ) -> Result<Option<(Lsn, Lsn)>, WalReadError> {
         let files = self.files(timeline, from).map_err(|source| self.failed(source))?;
         let Some(Files { first, last, end }) = files else { return Ok(None) };
-        // With `--stats`, the program prints only a summary, so it is as fast as the disk.
+        // With `--stats`, the program prints only a summary, so it is as fast as the disk. The range may be of any
+        // length, so `bound` counts only while the program does nothing.
         let program = Program::new(&self.program)
             .option("--path", &self.wal)
             .option("--start", from.to_string())
@@ -206,7 +222,7 @@ impl WalReader {
             .arg("--stats")
             .arg(first)
             .arg(last);
-        let finished = program.run_any(bound, |_| {}).await?;
+        let finished = program.run_to_any_end(|pid| Sample::of_program(pid, bound), |_| {}).await?;
         if !finished.status.success() && !is_end_of_log(&finished.stderr) {
             let (status, stderr) = (finished.status, finished.stderr);
             return Err(ProgramError::Failed { program: program.name(), status, stderr }.into());
@@ -295,20 +311,17 @@ impl WalReader {
     }
 
     /// Lists later timelines that have files at or after `position`, on which WAL may continue.
-    pub fn later_timelines(
-        &self,
-        position: Position,
-    ) -> std::io::Result<std::collections::BTreeSet<Timeline>> {
+    pub fn later_timelines(&self, position: Position) -> std::io::Result<BTreeSet<Timeline>> {
         let first = self.segment.segment(position.lsn);
-        let mut found = std::collections::BTreeSet::new();
+        let segments = self.list_segments()?.into_iter();
+        let later = segments.filter(|(timeline, number)| *timeline > position.timeline && *number >= first);
+        Ok(later.map(|(timeline, _)| timeline).collect())
+    }
+
+    fn list_segments(&self) -> std::io::Result<BTreeSet<(Timeline, u64)>> {
+        let mut found = BTreeSet::new();
         for entry in std::fs::read_dir(&self.wal)? {
-            let name = entry?.file_name();
-            if let Some((timeline, segment)) = name.to_str().and_then(|n| self.segment.parse_file_name(n))
-                && timeline > position.timeline
-                && segment >= first
-            {
-                found.insert(timeline);
-            }
+            found.extend(entry?.file_name().to_str().and_then(|name| self.segment.parse_file_name(name)));
         }
         Ok(found)
     }

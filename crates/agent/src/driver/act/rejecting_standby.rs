@@ -25,8 +25,8 @@ use super::start::launch_standby;
 use crate::driver::context::Context;
 
 const CONTROL: Duration = Duration::from_secs(10);
-/// Bound for reading the whole log of a large volume. A seal or a stop replaces the act earlier.
-const READ: Duration = Duration::from_secs(3600);
+/// How long the reader of the log may do nothing.
+const READ: Duration = Duration::from_secs(120);
 /// Bound of the postmaster's answer, and of a statement.
 const BOUND: Duration = Duration::from_secs(5);
 /// How long a promotion may do nothing at all.

@@ -10,7 +10,7 @@ use postgres::settings::GateState;
 
 use crate::driver::context::Context;
 
-/// Placeholder, proof and real names need three reloads at most.
+/// Placeholder, proof and real names need three reloads at most. A timeout stops no work: the act is repeated.
 const BOUND: Duration = Duration::from_secs(10);
 
 /// Puts these names in force. Until that is proved, the names in force count as unknown.

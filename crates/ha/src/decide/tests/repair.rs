@@ -140,3 +140,18 @@ fn p30_a_standby_that_has_replayed_more_than_its_leader_holds_leaves_the_stream(
     assert_eq!(lagging.decide().actions, []);
     assert_eq!(lagging.memory.parted_since, None);
 }
+
+#[test]
+fn a_rewound_directory_whose_next_wal_is_removed_is_cloned_anew() {
+    let mut lagging = Lagging::new(&[1], Postgres::Starting);
+    lagging.view.promise.catching_up = Some(Timeline(1));
+    lagging.view.promise.last_epoch = Epoch(1);
+    for end in [None, Some(Lsn(80))] {
+        lagging.view.rewound_wal_end = end;
+        assert_eq!(lagging.decide().actions, [], "it may still become consistent");
+    }
+    lagging.view.rewound_wal_end = Some(Lsn(79));
+    assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::Stop { mode: StopMode::Immediate })]);
+    lagging.view.postgres = stopped();
+    assert!(matches!(lagging.decide().actions[..], [Action::Server(ServerAction::Reclone { .. })]));
+}

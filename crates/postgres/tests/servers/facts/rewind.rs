@@ -267,3 +267,20 @@ each_major!(p22_a_rewind_needs_checksums_or_logged_hints_and_no_crashed_standby,
     std::fs::write(one.layout.standby_signal(), "").unwrap();
     by_hand(&one, &two).run(REWIND, |_| {}).await.unwrap();
 });
+
+each_major!(the_files_of_a_rewound_directory_show_which_wal_it_needs_next, async |lab| {
+    let (one, mut two) = diverged(&lab).await;
+    promote::promote(&two.session().await, Timeline(2), BOUND).await.unwrap();
+    two.admit(one.incarnation).await;
+    two.checkpoint().await;
+    let before = two.flushed().await;
+    remove_stale_files(&one.layout).unwrap();
+    rewind(&lab.binaries, &one.layout, &two.upstream(), one.incarnation, REWIND, |_| {}).await.unwrap();
+    let consistent = one.control().await.minimum_recovery_end.unwrap();
+    // With a busy source, the directory becomes consistent many segments after the last one that was copied.
+    let far = ha::Position { lsn: ha::Lsn(consistent.lsn.0 + (1 << 30)), ..consistent };
+    for position in [consistent, far] {
+        let end = one.reader().await.end_around(position, BOUND).await.unwrap().unwrap();
+        assert!(before <= end && end <= consistent.lsn, "{before} {end} {consistent}");
+    }
+});
