@@ -77,8 +77,7 @@ pub struct Announcement {
     pub condition: Condition,
     /// The epoch that it leads: the record names this boot, and its PostgreSQL is out of recovery.
     pub leads: Option<Epoch>,
-    /// The epoch that it has won and is being promoted for. Standbys attach to it before its promotion ends,
-    /// because its first clients wait for them.
+    /// The epoch that it is being promoted for. Only older agents send it, and no decision uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
     /// The recorded leader only: when its promotion last made progress, by the clock of `sent_at`.

@@ -29,22 +29,6 @@ pub fn older_life_may_lead(view: &View) -> bool {
     })
 }
 
-/// Whether standbys may attach to this member before it is out of recovery. Its gate must be closed for the
-/// promotion already, since closing it ends their connections.
-///
-/// Its log must also end with a whole record. A standby hands on the beginning of the next record as well, and
-/// the new timeline puts other records there. PostgreSQL would count what it had flushed of the old one as
-/// flushed (P27). A standby that has received nothing since its start hands on only what it has replayed.
-fn awaits_followers(view: &View) -> bool {
-    let Postgres::Standby(standby) = &view.postgres else { return false };
-    let whole = standby.end.is_some_and(|end| standby.received.is_none_or(|received| received <= end.lsn));
-    view.promoting
-        && standby.gate == Gate::Closed
-        && standby.upstream.is_none()
-        && !standby.streaming
-        && whole
-}
-
 impl Announcement {
     /// The announcement that follows a decision on this view. `address` is this pod's.
     pub fn compose(view: &View, decision: &Decision, address: &str, sent_at: Instant) -> Self {
@@ -94,7 +78,7 @@ impl Announcement {
             leads: recorded_life
                 .filter(|record| primary.is_some_and(|p| p.timeline == record.timeline))
                 .map(|record| record.epoch),
-            promotes: recorded_life.filter(|_| awaits_followers(view)).map(|record| record.epoch),
+            promotes: None,
             promotion_moved_at: recorded_life.and(view.promotion_moved_at),
             backlog: matches!(&view.postgres, Postgres::Standby(standby) if standby.has_backlog()),
             timeline,

@@ -118,7 +118,7 @@ impl World {
             settings: member.settings.clone(),
             record,
             promise: member.promise.clone(),
-            postgres: self.postgres_view(member, agent.busy, false),
+            postgres: self.postgres_view(member, agent.busy),
             peers: agent.peers.clone(),
             route,
             swapping: agent.pending.is_some(),
@@ -133,18 +133,7 @@ impl World {
         })
     }
 
-    /// The view for announcements during a promotion: others may attach to the server, which is still a
-    /// standby.
-    fn view_in_promotion(&self, m: usize, view: &View) -> Option<View> {
-        let member = self.members.get(m)?;
-        let busy = member.pod.as_ref()?.agent.as_ref()?.busy;
-        let runs = busy == Some(LongAct::Promotion) && member.standby()?.promoting.is_some();
-        let postgres = || self.postgres_view(member, None, true);
-        runs.then(|| View { postgres: postgres(), promoting: true, ..view.clone() })
-    }
-
-    /// `promoting`: a promotion that runs does not hide the standby.
-    fn postgres_view(&self, member: &Member, busy: Option<LongAct>, promoting: bool) -> Postgres {
+    fn postgres_view(&self, member: &Member, busy: Option<LongAct>) -> Postgres {
         if let Some(with) = busy {
             return Postgres::Busy { with: with.name().to_owned() };
         }
@@ -166,7 +155,7 @@ impl World {
                 end: (data.clean && !data.was_standby).then(|| data.wal.position()),
             }),
             State::Starting(_) => Postgres::Starting,
-            State::Standby(standby) if standby.promoting.is_some() && !promoting => Postgres::Starting,
+            State::Standby(standby) if standby.promoting.is_some() => Postgres::Starting,
             State::Standby(_) if data.wal.end() < data.consistent_at => Postgres::Starting,
             State::Standby(standby)
                 if standby.silent_until > self.now && !self.world_rules.act_without_session =>
@@ -287,8 +276,6 @@ impl World {
     /// Sends an announcement at every change and heartbeat.
     fn announce(&mut self, m: usize, life: u64, changed: bool, clock: ha::Instant, view: &View) {
         let now = self.now;
-        let promoting = self.view_in_promotion(m, view);
-        let view = promoting.as_ref().unwrap_or(view);
         let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
         if !changed && now.saturating_sub(agent.announced) < HEARTBEAT {
             return;
@@ -361,7 +348,6 @@ impl World {
                 || old.sealed_below != said.sealed_below
                 || old.released != said.released
                 || old.leads != said.leads
-                || old.promotes != said.promotes
                 || old.rewind_source != said.rewind_source
                 || old.boot != said.boot
         });

@@ -14,7 +14,7 @@ use crate::view::{Postgres, Standby, Stopped, Upstream};
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
-use super::upstream::{RETRY, attachable_leader, is_needed, may_follow, serving_leader};
+use super::upstream::{RETRY, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
 /// Pause between two starts of PostgreSQL.
@@ -176,7 +176,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     if repair::needs_removed_wal(ctx, standby) {
         return;
     }
-    let attachable = attachable_leader(ctx);
+    let serving = serving_leader(ctx);
     if let Some(upstream) = &standby.upstream {
         let same_life = upstream.member == leader.member() && upstream.boot == leader.boot;
         if same_life && upstream.epoch == record.epoch {
@@ -185,7 +185,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
                 ctx.order(ServerAction::Seal { below: record.epoch });
                 return;
             }
-            let moved = attachable.filter(|now| now.address != upstream.address);
+            let moved = serving.filter(|now| now.address != upstream.address);
             ctx.because(Reason::Following { leader: leader.member(), epoch: record.epoch });
             if let Some(upstream) = moved {
                 ctx.order(ServerAction::Follow { upstream });
@@ -194,7 +194,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         }
         // The same log continues under a higher epoch, without a fork.
         if upstream.member == leader.member() && standby.timeline == record.timeline {
-            if let Some(upstream) = attachable {
+            if let Some(upstream) = serving {
                 follow_upstream(ctx, upstream);
             }
             return;
@@ -205,7 +205,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         ctx.order(ServerAction::Seal { below: record.epoch });
         return;
     }
-    let Some(upstream) = attachable else {
+    let Some(upstream) = serving else {
         ctx.wait_for(Awaited::LeaderServes);
         return;
     };

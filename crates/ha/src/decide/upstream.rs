@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use crate::announcement::Announcement;
 use crate::awaited::Awaited;
-use crate::types::Epoch;
 use crate::view::Upstream;
 
 use super::context::DecisionContext;
@@ -19,23 +17,10 @@ pub(super) fn is_needed(ctx: &DecisionContext<'_>) -> bool {
 
 /// The recorded leader, if it says in its recorded life that it leads the record's epoch.
 pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
-    leader_heard_with(ctx, |said| said.leads)
-}
-
-/// The recorded leader, if it leads or is being promoted. Standbys attach before the promotion ends, because
-/// its clients wait for them.
-pub(super) fn attachable_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
-    leader_heard_with(ctx, |said| said.leads.or(said.promotes))
-}
-
-fn leader_heard_with(
-    ctx: &DecisionContext<'_>,
-    epoch: impl Fn(&Announcement) -> Option<Epoch>,
-) -> Option<Upstream> {
     let leader = ctx.record().leader.as_ref()?;
     let peer = ctx.leader_peer().filter(|peer| ctx.now.since(peer.heard_at) <= RETRY)?;
     let said = &peer.announcement;
-    (said.boot == leader.boot && epoch(said) == Some(ctx.epoch())).then(|| Upstream {
+    (said.boot == leader.boot && said.leads == Some(ctx.epoch())).then(|| Upstream {
         member: said.member.clone(),
         boot: said.boot,
         address: said.address.clone(),

@@ -53,7 +53,7 @@ pub(super) async fn promote(
         tokio::join!(keep_won_record(context, &record), close_gate(context, &session, &settings));
     kept?;
     closed?;
-    // The probe reports the closed gate, and the others can attach.
+    // The probe reports the closed gate, so that `pgwrite` can be pointed here.
     context.probe_now.notify_one();
     let closed = clock::now();
     plant_history(context, end, timeline).await?;
@@ -102,7 +102,7 @@ pub(super) async fn promote(
         facts.prepared = there;
         facts.end = None;
     });
-    // The probe reports the new timeline, and the members that have not attached can follow.
+    // The probe reports the new timeline, so that the standbys can follow.
     context.probe_now.notify_one();
     forget_planted_history(context, timeline).await?;
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
@@ -125,7 +125,7 @@ async fn close_gate(context: &Context, session: &Session, settings: &Settings) -
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     settings.write_protocol(&context.layout).await?;
     if shut {
-        // The other members may be connecting already.
+        // No client has got in since the gate was closed, so no session needs to be ended.
         postgres::gate::keep_closed(&context.layout, session, settings, BOUND).await?;
     } else {
         postgres::gate::close(&context.layout, session, settings, BOUND).await?;

@@ -1,8 +1,6 @@
-//! Who follows a winner before it is out of recovery, and what a new master leaves until its clients are served (P27, §4
-//! step 8).
+//! When standbys attach to a winner, and for which of them it prepares slots first (§4 step 8).
 
 use super::*;
-use crate::decision::Decision;
 
 /// Epoch 2 as `pg-1` has won it on timeline 2.
 fn won() -> Record {
@@ -19,41 +17,17 @@ fn won() -> Record {
     won
 }
 
-/// What `pg-1` says while it is being promoted.
-fn winner_says(change: impl FnOnce(&mut View, &mut Standby)) -> Announcement {
-    let Postgres::Standby(mut standby) = standby(Some(at(1, 50)), None) else { unreachable!() };
-    (standby.gate, standby.received) = (Gate::Closed, Some(Lsn(50)));
-    let mut winner = View { promoting: true, ..view(1, won(), Postgres::Absent) };
-    change(&mut winner, &mut standby);
-    winner.postgres = Postgres::Standby(standby);
-    Announcement::compose(&winner, &Decision::default(), "10.0.0.1", NOW)
-}
-
 #[test]
-fn p27_a_stream_may_begin_when_the_gate_is_closed_and_the_log_ends_with_a_whole_record() {
-    assert_eq!(winner_says(|_, _| {}).promotes, Some(Epoch(2)));
-    assert_eq!(winner_says(|_, standby| standby.received = None).promotes, Some(Epoch(2)), "restarted");
-    assert_eq!(winner_says(|_, standby| standby.received = Some(Lsn(51))).promotes, None, "part of a record");
-    assert_eq!(winner_says(|_, standby| standby.end = None).promotes, None);
-    assert_eq!(winner_says(|_, standby| standby.gate = Gate::Open).promotes, None, "logins are being ended");
-    assert_eq!(winner_says(|winner, _| winner.promoting = false).promotes, None);
-    assert_eq!(winner_says(|winner, _| winner.boot = Boot(9)).promotes, None, "another life");
-}
-
-#[test]
-fn whoever_is_sealed_attaches_to_the_winner_while_that_is_promoted() {
+fn p27_a_standby_attaches_only_when_the_winner_is_out_of_recovery() {
     let mut sealed = view(2, won(), standby(Some(at(1, 40)), None));
     sealed.promise.sealed_below = Epoch(2);
     let mut deciding = |said| {
-        hear(&mut sealed, said);
+        hear(&mut sealed, Announcement { record_epoch: Epoch(2), ..said });
         decide(&mut Memory::default(), &sealed, NOW).actions
     };
-    let attaches = deciding(winner_says(|_, _| {}));
-    assert!(
-        matches!(&attaches[..], [Action::Server(ServerAction::Follow { upstream })] if upstream.member == id(1)),
-        "{attaches:?}"
-    );
-    assert!(deciding(winner_says(|_, standby| standby.end = None)).is_empty(), "it waits for the master");
+    assert_eq!(deciding(Announcement { promotes: Some(Epoch(2)), ..said(1) }), []);
+    let attaches = deciding(Announcement { leads: Some(Epoch(2)), ..said(1) });
+    assert!(matches!(attaches[..], [Action::Server(ServerAction::Follow { .. })]), "{attaches:?}");
 }
 
 #[test]

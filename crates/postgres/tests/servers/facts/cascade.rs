@@ -21,26 +21,6 @@ async fn attach(two: &mut Member, three: &mut Member) {
     three.wait_streaming().await;
 }
 
-each_major!(p27_a_stream_goes_on_through_the_promotion_of_its_upstream, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
-    one.make_table().await;
-    one.stop(StopMode::Fast).await;
-    assert_eq!(two.seal().await, three.seal().await);
-    attach(&mut two, &mut three).await;
-    let session = two.session().await;
-    let before = walsenders(&session).await.unwrap();
-    let promoted = promote(&session, Timeline(2), BOUND).await.unwrap();
-    let client = two.client().await;
-    let commit = tokio::time::timeout(BOUND, client.execute(INSERT, &[]));
-    assert_eq!(commit.await.expect("acknowledged").unwrap(), 1);
-    let after = walsenders(&session).await.unwrap();
-    assert_eq!(before[0].pid, after[0].pid, "over the same connection");
-    assert!(flushed_by(&after, promoted.first_record).contains(&three.incarnation));
-    three.wait_for("its timeline", |o| matches!(o, Observation::Standby(s) if s.timeline.0 == 2)).await;
-});
-
 each_major!(p27_what_was_flushed_of_a_lost_record_passes_for_the_new_timelines_first_one, async |lab| {
     let mut one = Member::with_small_buffers(&lab, 1).await;
     let mut two = Member::standby_of(&mut one, 2).await;
