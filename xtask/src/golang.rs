@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::cache::{Cache, Key};
-use crate::command;
+use crate::{command, conda};
 
 /// The version that is checked in; every other one is resolved when it is asked for.
 pub(crate) const KUBERNETES: &str = "1.36.4";
@@ -47,7 +47,11 @@ impl Programs {
     pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
         let toolchain = toolchain()?;
         let build = |module: &GoModule| module.ensure(cache, &toolchain);
-        let kube = build(&kube(kubernetes)?)?.join("kube");
+        let kube = if conda::has_kubernetes(kubernetes) {
+            conda::kubernetes(cache, kubernetes, &build(&kube(KUBERNETES)?)?.join("kube"))?
+        } else {
+            build(&kube(kubernetes)?)?.join("kube")
+        };
         let etcd = build(&GoModule {
             name: "etcd",
             files: module!("etcd", "go.mod", "go.sum", "main.go"),

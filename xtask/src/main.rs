@@ -6,6 +6,7 @@ mod bench;
 mod cache;
 mod checkout;
 mod command;
+mod conda;
 mod crd;
 mod demo;
 mod deploy;

@@ -3,6 +3,7 @@
 //! `up` builds what is missing and starts the rig, `down` removes every trace of it, the other commands inspect it or
 //! cause faults. All its files are in `$MATRIARCH_CACHE/rig`.
 
+mod addresses;
 mod api_faults;
 mod boot;
 mod cgroup;

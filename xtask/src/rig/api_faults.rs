@@ -18,7 +18,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, Layout, POD_RANGE, control_netns};
+use super::addresses::V4;
+use super::layout::{API_PORT, CONTROL_ADDRESS, Layout, control_netns};
 use super::process::{Service, recorded};
 use crate::{checkout, command};
 
@@ -63,7 +64,8 @@ pub(crate) fn inject(layout: &Layout, fault: ApiFault) -> Result<()> {
     let _ = inside(&["conntrack", "-D", "-p", "tcp", "--dport", &API_PORT.to_string()]);
     nft(&format!(
         "add table ip {TABLE}; add chain ip {TABLE} in {{ type nat hook prerouting priority -100; }}; \
-         add rule ip {TABLE} in ip saddr {POD_RANGE} tcp dport {API_PORT} redirect to :{PORT}"
+         add rule ip {TABLE} in ip saddr {} tcp dport {API_PORT} redirect to :{PORT}",
+        V4.pods
     ))
 }
 

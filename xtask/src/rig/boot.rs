@@ -39,6 +39,7 @@ pub(crate) fn run(
 
     let home = layout.node(node);
     let name = node.name();
+    let stack = layout.setup()?.context("the rig has no setup")?.stack;
     let kubeconfig = layout.inner_kubeconfig(&name);
     let component = |program: &Path, arguments: &[String], log: &str| Component {
         program: program.to_owned(),
@@ -64,7 +65,7 @@ pub(crate) fn run(
                 format!("--config={}", home.join("kubelet.json").display()),
                 format!("--kubeconfig={}", kubeconfig.display()),
                 format!("--hostname-override={name}"),
-                format!("--node-ip={}", node.address()),
+                format!("--node-ip={}", stack.join(|family| family.node(node.0))),
                 format!(
                     "--node-labels=topology.kubernetes.io/zone={},topology.kubernetes.io/region=rig",
                     node.zone()

@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::layout::{
-    API_PORT, CONTROL_ADDRESS, DNS_ADDRESS, DNS_SERVICE_ADDRESS, Layout, SERVICE_RANGE, Setup,
-    VOLUMES_IN_NODE, control_netns, write,
-};
+use super::addresses::Family;
+use super::layout::{API_PORT, Layout, Setup, VOLUMES_IN_NODE, control_netns, write};
 use super::net;
 use super::process::{self, Service};
 use crate::golang::Programs;
@@ -41,7 +39,7 @@ pub(crate) fn ensure(layout: &Layout, setup: &Setup) -> Result<()> {
             TcpStream::connect((Ipv4Addr::LOCALHOST, 2379)).map(drop).context("reaching its port")
         })
     })?;
-    start(layout, "apiserver", apiserver(layout, programs)?)?;
+    start(layout, "apiserver", apiserver(layout, programs, setup)?)?;
     wait(layout, "apiserver", READY, || {
         let mut ready = kubectl(layout, programs);
         ready.args(["get", "--raw", "/readyz", "--request-timeout=2s"]);
@@ -52,8 +50,8 @@ pub(crate) fn ensure(layout: &Layout, setup: &Setup) -> Result<()> {
         return Ok(());
     }
     start(layout, "scheduler", scheduler(layout, programs))?;
-    apply(layout, programs, &objects())?;
-    start(layout, "coredns", coredns(layout, programs)?)?;
+    apply(layout, programs, &objects(&setup.stack.first()))?;
+    start(layout, "coredns", coredns(layout, programs, setup)?)?;
     start(layout, "provisioner", provisioner(layout, programs))
 }
 
@@ -136,7 +134,7 @@ fn etcd(layout: &Layout, programs: &Programs, setup: &Setup) -> Vec<String> {
     command
 }
 
-fn apiserver(layout: &Layout, programs: &Programs) -> Result<Vec<String>> {
+fn apiserver(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<String>> {
     let pki = |file: &str| text(&layout.pki(file));
     // Tests count the writes of every client per minute, so the log holds each request once, when it is over.
     write(
@@ -149,9 +147,9 @@ fn apiserver(layout: &Layout, programs: &Programs) -> Result<Vec<String>> {
         text(&programs.kube),
         "kube-apiserver".into(),
         "--etcd-servers=http://127.0.0.1:2379".into(),
-        format!("--advertise-address={CONTROL_ADDRESS}"),
+        format!("--advertise-address={}", setup.stack.first().control),
         format!("--secure-port={API_PORT}"),
-        format!("--service-cluster-ip-range={SERVICE_RANGE}"),
+        format!("--service-cluster-ip-range={}", setup.stack.join(|family| family.services.to_owned())),
         format!("--client-ca-file={}", pki("ca.crt")),
         format!("--tls-cert-file={}", pki("apiserver.crt")),
         format!("--tls-private-key-file={}", pki("apiserver.key")),
@@ -159,7 +157,8 @@ fn apiserver(layout: &Layout, programs: &Programs) -> Result<Vec<String>> {
         format!("--service-account-signing-key-file={}", pki("accounts.key")),
         "--service-account-issuer=https://kubernetes.default.svc.cluster.local".into(),
         "--authorization-mode=Node,RBAC".into(),
-        "--enable-admission-plugins=NodeRestriction".into(),
+        // OpenShift enables the second one.
+        "--enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement".into(),
         format!("--kubelet-client-certificate={}", pki("kubelet-client.crt")),
         format!("--kubelet-client-key={}", pki("kubelet-client.key")),
         format!("--kubelet-certificate-authority={}", pki("ca.crt")),
@@ -206,13 +205,14 @@ fn scheduler(layout: &Layout, programs: &Programs) -> Vec<String> {
 }
 
 /// As stock as it can be (K5): answers live 30 s, and so does the memory that there was no answer.
-fn coredns(layout: &Layout, programs: &Programs) -> Result<Vec<String>> {
+fn coredns(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<String>> {
+    let (address, domain) = (setup.stack.first().dns, &setup.domain);
     let corefile = format!(
         ".:53 {{
-  bind {DNS_ADDRESS}
+  bind {address}
   errors
   ready 127.0.0.1:8181
-  kubernetes cluster.local in-addr.arpa ip6.arpa {{
+  kubernetes {domain} in-addr.arpa ip6.arpa {{
     kubeconfig {}
     pods insecure
     fallthrough in-addr.arpa ip6.arpa
@@ -240,17 +240,17 @@ fn provisioner(layout: &Layout, programs: &Programs) -> Vec<String> {
 }
 
 /// What a cluster's installer would create: kube-proxy's rights, DNS, the default storage class.
-fn objects() -> Value {
+fn objects(family: &Family) -> Value {
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "rig-node-proxy"},
          "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:node-proxier"},
          "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "system:kube-proxy"}]},
         {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "kube-dns", "namespace": "kube-system"},
-         "spec": {"clusterIP": DNS_SERVICE_ADDRESS, "ports": ports}},
-        {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+         "spec": {"clusterIP": family.dns_service, "ports": ports}},
+        {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": family.name,
          "metadata": {"name": "kube-dns-rig", "namespace": "kube-system", "labels": {"kubernetes.io/service-name": "kube-dns"}},
-         "ports": ports, "endpoints": [{"addresses": [DNS_ADDRESS], "conditions": {"ready": true}}]},
+         "ports": ports, "endpoints": [{"addresses": [family.dns], "conditions": {"ready": true}}]},
         {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "rig.test/local-path",
          "metadata": {"name": "local-path", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
          "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Delete"},

@@ -1,4 +1,4 @@
-//! Every name, path and address of the rig, in one place.
+//! Every name and path of the rig, in one place.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,21 +7,12 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
+use super::addresses::{Stack, V4};
 use crate::cache::Cache;
 use crate::golang::Programs;
 
-/// Address of the API server on the bridge that joins the nodes.
-pub(crate) const CONTROL_ADDRESS: &str = "10.201.0.1";
-/// Address of CoreDNS on that bridge.
-pub(crate) const DNS_ADDRESS: &str = "10.201.0.2";
-/// Addresses of Services.
-pub(crate) const SERVICE_RANGE: &str = "10.203.0.0/16";
-/// Address of the Service `kubernetes`.
-pub(crate) const FIRST_SERVICE_ADDRESS: &str = "10.203.0.1";
-/// Address of the Service `kube-dns`.
-pub(crate) const DNS_SERVICE_ADDRESS: &str = "10.203.0.10";
-/// Addresses of all pods.
-pub(crate) const POD_RANGE: &str = "10.202.0.0/16";
+/// The address at which the rig's own programs reach the API server.
+pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 /// Port of the API server.
 pub(crate) const API_PORT: u16 = 6443;
 /// Port of the relay on 127.0.0.1, unless somebody else has it.
@@ -95,14 +86,6 @@ impl Node {
     pub(crate) fn cable(self) -> String {
         format!("v{}a", self.0)
     }
-    /// Its address on the bridge.
-    pub(crate) fn address(self) -> String {
-        format!("10.201.0.{}", 10 + u16::from(self.0))
-    }
-    /// The addresses of its pods.
-    pub(crate) fn pod_range(self) -> String {
-        format!("10.202.{}.0/24", self.0)
-    }
     /// The control group that holds its pods.
     pub(crate) fn cgroup(self) -> String {
         cgroup_prefix() + &self.name()
@@ -131,6 +114,9 @@ pub(crate) struct Setup {
     pub(crate) nodes: u8,
     /// Version of Kubernetes, without a leading v.
     pub(crate) kubernetes: String,
+    pub(crate) stack: Stack,
+    /// The DNS domain of Services.
+    pub(crate) domain: String,
     /// Whether etcd waits for the disk.
     pub(crate) fsync: bool,
     /// Port of the relay on 127.0.0.1.

@@ -10,7 +10,8 @@ use std::thread;
 use anyhow::{Context, Result, anyhow};
 use rustix::thread::LinkNameSpaceType;
 
-use super::layout::{CONTROL_ADDRESS, DNS_ADDRESS, Node, Setup, control_netns, netns_prefix};
+use super::addresses::Stack;
+use super::layout::{Node, Setup, control_netns, netns_prefix};
 use crate::command;
 
 /// Whether a network namespace of this name is there.
@@ -31,22 +32,18 @@ pub(crate) fn ours() -> Vec<String> {
 const BRIDGE: &str = "02:6d:61:74:72:01";
 
 /// Makes the network of the control plane.
-pub(crate) fn create_control() -> Result<()> {
+pub(crate) fn create_control(stack: Stack) -> Result<()> {
     if exists(&control_netns()) {
         return Ok(());
     }
-    ip(&["netns", "add", &control_netns()])?;
-    batch(
-        &control_netns(),
-        &[
-            "link set lo up".to_owned(),
-            format!("link add br0 address {BRIDGE} type bridge"),
-            format!("addr add {CONTROL_ADDRESS}/24 dev br0"),
-            format!("addr add {DNS_ADDRESS}/24 dev br0"),
-            "link set br0 up".to_owned(),
-        ],
-    )?;
-    forward(&control_netns())
+    create_namespace(&control_netns(), stack)?;
+    let mut lines = vec![format!("link add br0 address {BRIDGE} up type bridge")];
+    for family in stack.on_bridge() {
+        lines.extend(
+            [family.control, family.dns].map(|it| format!("addr add {it}/{} dev br0", family.prefix)),
+        );
+    }
+    batch(&control_netns(), &lines)
 }
 
 /// Makes the network of a node and plugs it in.
@@ -60,26 +57,21 @@ pub(crate) fn create_node(node: Node, setup: &Setup) -> Result<()> {
 }
 
 fn make_node(node: Node, netns: &str, setup: &Setup) -> Result<()> {
-    ip(&["netns", "add", netns])?;
-    batch(
-        &control_netns(),
-        &[
-            format!("link add {} type veth peer name eth0 netns {netns}", node.cable()),
-            format!("link set {} master br0 up", node.cable()),
-            format!("route replace {} via {}", node.pod_range(), node.address()),
-        ],
-    )?;
-    let mut inside = vec![
-        "link set lo up".to_owned(),
-        format!("addr add {}/24 dev eth0", node.address()),
-        "link set eth0 up".to_owned(),
-        format!("route add default via {CONTROL_ADDRESS}"),
+    create_namespace(netns, setup.stack)?;
+    let mut outside = vec![
+        format!("link add {} type veth peer name eth0 netns {netns}", node.cable()),
+        format!("link set {} master br0 up", node.cable()),
     ];
-    for other in setup.nodes().filter(|other| *other != node) {
-        inside.push(format!("route add {} via {}", other.pod_range(), other.address()));
+    let mut inside = vec!["link set eth0 up".to_owned()];
+    for family in setup.stack.on_bridge() {
+        let route = |to: Node| format!("route replace {} via {}", family.pods_of(to.0), family.node(to.0));
+        outside.push(route(node));
+        inside.push(format!("addr add {}/{} dev eth0", family.node(node.0), family.prefix));
+        inside.push(format!("route add {} via {}", family.default_route, family.control));
+        inside.extend(setup.nodes().filter(|other| *other != node).map(route));
     }
-    batch(netns, &inside)?;
-    forward(netns)
+    batch(&control_netns(), &outside)?;
+    batch(netns, &inside)
 }
 
 /// Removes a node's network.
@@ -133,8 +125,13 @@ pub(crate) fn within<T: Send>(netns: &str, act: impl FnOnce() -> Result<T> + Sen
     })
 }
 
-fn forward(netns: &str) -> Result<()> {
-    within(netns, || fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("turning on forwarding"))
+fn create_namespace(netns: &str, stack: Stack) -> Result<()> {
+    ip(&["netns", "add", netns])?;
+    for (name, value) in stack.on_bridge().iter().flat_map(|family| family.sysctls) {
+        let path = Path::new("/proc/sys/net").join(name);
+        within(netns, || fs::write(path, value).with_context(|| format!("setting {name}")))?;
+    }
+    batch(netns, &["link set lo up".to_owned()])
 }
 
 fn ip(arguments: &[&str]) -> Result<()> {

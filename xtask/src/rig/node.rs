@@ -14,7 +14,8 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::layout::{DNS_SERVICE_ADDRESS, Layout, Node, POD_RANGE, Setup, write};
+use super::addresses::Family;
+use super::layout::{Layout, Node, Setup, write};
 use super::process::{Identity, Service, recorded};
 use super::{cgroup, net};
 use crate::golang::Programs;
@@ -122,17 +123,18 @@ fn files(layout: &Layout, programs: &Programs, setup: &Setup, node: Node) -> Res
         let path = home.join(directory);
         fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
     }
-    write(home.join("cni/10-rig.conflist"), pod_network(node))?;
+    write(home.join("cni/10-rig.conflist"), pod_network(setup, node))?;
     write(home.join("containerd.toml"), containerd(&home, programs))?;
     write(home.join("kubelet.json"), kubelet(layout, setup, node)?)?;
-    write(home.join("proxy.json"), proxy(layout, node))
+    write(home.join("proxy.json"), proxy(layout, setup, node))
 }
 
-fn pod_network(node: Node) -> String {
+fn pod_network(setup: &Setup, node: Node) -> String {
+    let of_family = |it: &Family| (json!([{"subnet": it.pods_of(node.0)}]), json!({"dst": it.default_route}));
+    let (ranges, routes): (Vec<_>, Vec<_>) = setup.stack.families().iter().map(of_family).unzip();
     json!({"cniVersion": "0.4.0", "name": "rig", "plugins": [
         {"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
-         "ipam": {"type": "host-local", "ranges": [[{"subnet": node.pod_range()}]],
-                  "routes": [{"dst": "0.0.0.0/0"}], "dataDir": "/run/cni-ipam"}},
+         "ipam": {"type": "host-local", "ranges": ranges, "routes": routes, "dataDir": "/run/cni-ipam"}},
         {"type": "portmap", "capabilities": {"portMappings": true}}]})
     .to_string()
 }
@@ -182,7 +184,7 @@ fn kubelet(layout: &Layout, setup: &Setup, node: Node) -> Result<String> {
         "localStorageCapacityIsolation": false, "oomScoreAdj": 0, "maxPods": 60,
         "systemReserved": {"memory": reserved.to_string()},
         "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
-        "clusterDNS": [DNS_SERVICE_ADDRESS], "clusterDomain": "cluster.local", "resolvConf": "/dev/null",
+        "clusterDNS": [setup.stack.first().dns_service], "clusterDomain": setup.domain, "resolvConf": "/dev/null",
         "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true},
                            "x509": {"clientCAFile": layout.pki("ca.crt")}},
         "authorization": {"mode": "Webhook"},
@@ -195,10 +197,11 @@ fn kubelet(layout: &Layout, setup: &Setup, node: Node) -> Result<String> {
     .to_string())
 }
 
-fn proxy(layout: &Layout, node: Node) -> String {
+fn proxy(layout: &Layout, setup: &Setup, node: Node) -> String {
     json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "iptables",
-        "clusterCIDR": POD_RANGE, "hostnameOverride": node.name(), "oomScoreAdj": 0,
+        "clusterCIDR": setup.stack.join(|family| family.pods.to_owned()), "bindAddress": setup.stack.first().node(node.0),
+        "hostnameOverride": node.name(), "oomScoreAdj": 0,
         "clientConnection": {"kubeconfig": layout.inner_kubeconfig("proxy")},
         // A network namespace may not set the limits of the connection table.
         "conntrack": {"maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},

@@ -14,7 +14,7 @@ use rcgen::{
 };
 use serde_json::json;
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, FIRST_SERVICE_ADDRESS, Layout, Setup, write};
+use super::layout::{API_PORT, CONTROL_ADDRESS, Layout, Setup, write};
 
 /// Makes every certificate of a rig that has none. All of them come from one authority whose key is forgotten
 /// afterwards by everybody but the controller manager, which signs with it.
@@ -29,7 +29,7 @@ pub(crate) fn create(layout: &Layout, setup: &Setup) -> Result<()> {
         "kubernetes.default.svc",
         "kubernetes.default.svc.cluster.local",
     ];
-    let addresses = [FIRST_SERVICE_ADDRESS, CONTROL_ADDRESS, "127.0.0.1"];
+    let addresses = [setup.stack.first().first_service, CONTROL_ADDRESS, "127.0.0.1"];
     let server: Vec<String> =
         names.into_iter().chain(["localhost"]).chain(addresses).map(str::to_owned).collect();
     authority.issue("apiserver", "kube-apiserver", None, server)?;
@@ -47,7 +47,12 @@ pub(crate) fn create(layout: &Layout, setup: &Setup) -> Result<()> {
     for node in setup.nodes() {
         let name = node.name();
         let user = format!("system:node:{name}");
-        authority.issue(&name, &user, Some("system:nodes"), vec![name.clone(), node.address()])?;
+        authority.issue(
+            &name,
+            &user,
+            Some("system:nodes"),
+            vec![name.clone(), setup.stack.first().node(node.0)],
+        )?;
         kubeconfig(layout, &name, CONTROL_ADDRESS, API_PORT, &layout.inner_kubeconfig(&name))?;
     }
     let accounts = KeyPair::generate().context("making the key of service accounts")?;

@@ -63,8 +63,8 @@ pub(crate) fn run(layout: &Layout) -> Result<ExitCode> {
             "{:20} {:10} {} {} {}",
             node.name(),
             state.join(", "),
-            node.address(),
-            node.pod_range(),
+            setup.stack.join(|family| family.node(node.0)),
+            setup.stack.join(|family| family.pods_of(node.0)),
             node.zone()
         )?;
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
+use super::addresses::Stack;
 use super::layout::{Layout, MOST_NODES, Node, Setup, host_cgroup};
 use super::{api_faults, cgroup, control, down, net, node, pki, process, relay, status};
 use crate::command;
@@ -29,6 +30,12 @@ pub(crate) struct Wanted {
     /// Version of Kubernetes; the pinned one, or the running one.
     #[arg(long)]
     kubernetes: Option<String>,
+    /// The IP families of pods and Services; IPv4, or those of the running rig.
+    #[arg(long, value_enum)]
+    ip_family: Option<Stack>,
+    /// The DNS domain of Services; cluster.local, or that of the running rig.
+    #[arg(long)]
+    cluster_domain: Option<String>,
     /// Let etcd wait for the disk, as benchmarks of failover want it.
     #[arg(long)]
     fsync: bool,
@@ -89,17 +96,33 @@ fn prepare(layout: &Layout, wanted: &Wanted) -> Result<Setup> {
         images::template::ensure(layout.cache(), &programs, &archives)?
     };
     let relay_port = relay::choose_port()?;
-    Ok(Setup { nodes, kubernetes, fsync: wanted.fsync, relay_port, programs, images, complete: false })
+    let stack = wanted.ip_family.unwrap_or_default();
+    let domain = wanted.cluster_domain.clone().unwrap_or_else(|| "cluster.local".to_owned());
+    Ok(Setup {
+        nodes,
+        kubernetes,
+        stack,
+        domain,
+        fsync: wanted.fsync,
+        relay_port,
+        programs,
+        images,
+        complete: false,
+    })
 }
 
 fn same(setup: &Setup, wanted: &Wanted) -> Result<()> {
     let nodes = wanted.nodes.is_none_or(|nodes| nodes == setup.nodes);
     let version = wanted.kubernetes.as_ref().is_none_or(|version| *version == setup.kubernetes);
+    let network = wanted.ip_family.is_none_or(|stack| stack == setup.stack)
+        && wanted.cluster_domain.as_ref().is_none_or(|domain| *domain == setup.domain);
     ensure!(
-        nodes && version && (!wanted.fsync || setup.fsync),
-        "the rig runs with {} nodes, Kubernetes {}, fsync {}; take it down first",
+        nodes && version && network && (!wanted.fsync || setup.fsync),
+        "the rig runs with {} nodes, Kubernetes {}, {:?}, {}, fsync {}; take it down first",
         setup.nodes,
         setup.kubernetes,
+        setup.stack,
+        setup.domain,
         setup.fsync
     );
     Ok(())
@@ -109,7 +132,7 @@ fn ensure_all(layout: &Layout, setup: &Setup) -> Result<()> {
     layout.write_setup(setup)?;
     pki::create(layout, setup).context("making certificates")?;
     cgroup::create(&host_cgroup())?;
-    net::create_control().context("making the control plane's network")?;
+    net::create_control(setup.stack).context("making the control plane's network")?;
     mend(layout, setup)?;
     // A node that died is `Ready` until somebody misses it; only a new heartbeat counts.
     let dead: Vec<_> = setup.nodes().filter(|node| !node::running(layout, *node)).collect();
