@@ -142,6 +142,10 @@ spec:
                     description: Bytes of the database.
                     format: int64
                     type: integer
+                  standby:
+                    description: The standby whose files were read; absent if they were the leader's.
+                    maxLength: 63
+                    type: string
                   startedAt:
                     description: When it began.
                     format: date-time

@@ -66,6 +66,20 @@ spec:
               backup:
                 description: Archives the write-ahead log and makes backups. To begin or end that replaces every member once.
                 properties:
+                  cloneFromSize:
+                    description: A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when left out.
+                    maxLength: 24
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'backup.cloneFromSize: write a size such as 10Gi'
+                      rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('0'))
+                  from:
+                    description: The member whose files are backed up.
+                    enum:
+                    - leader
+                    - standby
+                    type: string
                   repositories:
                     description: Where archive and backups go. Each repository gets the whole archive and backups of its own.
                     items:
@@ -250,12 +264,40 @@ spec:
                           - credentialsSecret
                           - endpoint
                           type: object
+                        volume:
+                          description: A volume in this Kubernetes, for those without an object store. Its backups are lost with its disk.
+                          properties:
+                            cluster:
+                              description: 'In place of `size`: another PostgresCluster in this namespace, whose volume is read. Needs `readOnly`.'
+                              maxLength: 40
+                              minLength: 1
+                              pattern: ^[a-z][-a-z0-9]*$
+                              type: string
+                            size:
+                              description: Size of the volume. Can grow where the storage class allows it.
+                              maxLength: 24
+                              minLength: 1
+                              type: string
+                              x-kubernetes-validations:
+                              - message: 'backup.repositories.volume.size: write a size of 256Mi or more, such as 50Gi'
+                                rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
+                            storageClass:
+                              description: Storage class with which the volume is created. Choose one on other disks than the members'.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          type: object
+                          x-kubernetes-validations:
+                          - message: 'backup.repositories.volume: write either size, such as volume: {size: 50Gi}, or cluster'
+                            rule: has(self.size) != has(self.cluster)
                       required:
                       - name
                       type: object
                       x-kubernetes-validations:
-                      - message: 'backup.repositories: each repository needs exactly one of s3, azure and gcs; write for example s3: {bucket: backups, endpoint: s3.eu-central-1.amazonaws.com, credentialsSecret: pg-s3}'
-                        rule: '[has(self.s3), has(self.azure), has(self.gcs)].filter(it, it).size() == 1'
+                      - message: 'backup.repositories.volume.cluster: the volume of another cluster is only read; add readOnly: true'
+                        rule: '!has(self.volume) || !has(self.volume.cluster) || (has(self.readOnly) && self.readOnly)'
+                      - message: 'backup.repositories: each repository needs exactly one of s3, azure, gcs and volume; write for example s3: {bucket: backups, endpoint: s3.eu-central-1.amazonaws.com, credentialsSecret: pg-s3}'
+                        rule: '[has(self.s3), has(self.azure), has(self.gcs), has(self.volume)].filter(it, it).size() == 1'
                     maxItems: 4
                     minItems: 1
                     type: array
@@ -325,6 +367,8 @@ spec:
                 - repositories
                 type: object
                 x-kubernetes-validations:
+                - message: 'backup.repositories: a cluster has at most one volume; remove the others'
+                  rule: self.repositories.filter(it, has(it.volume) && has(it.volume.size)).size() <= 1
                 - message: 'backup.restoreDrill: needs a repository that this cluster makes backups in, without readOnly'
                   rule: '!has(self.restoreDrill) || self.repositories.exists(it, !has(it.readOnly) || !it.readOnly)'
               bootstrap:
@@ -494,6 +538,12 @@ spec:
                           type: string
                         maxItems: 32
                         type: array
+                      cluster:
+                        description: A PostgresCluster in this namespace whose backups are restored. Its spec says where they are.
+                        maxLength: 40
+                        minLength: 1
+                        pattern: ^[a-z][-a-z0-9]*$
+                        type: string
                       clusterUid:
                         description: |-
                           The cluster to restore: `status.backup.clusterUid` there, and the name of its directory in the repository. May be left
@@ -503,10 +553,15 @@ spec:
                         pattern: ^[A-Za-z0-9-]+$
                         type: string
                       repository:
-                        description: Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`.
+                        description: |-
+                          Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With `cluster`, it
+                          is one of that cluster's repositories, by default the first.
                         maxLength: 63
                         minLength: 1
                         type: string
+                      skipVerification:
+                        description: 'Let clients in without checking checksums, tables and indexes: to save time, or to rescue a damaged database.'
+                        type: boolean
                       target:
                         description: Where the restored database ends. By default at the end of what was archived.
                         properties:
@@ -545,8 +600,6 @@ spec:
                         x-kubernetes-validations:
                         - message: 'bootstrap.restore.target: time, lsn, xid, name and immediate exclude each other; keep one'
                           rule: '[has(self.time), has(self.lsn), has(self.xid), has(self.name), has(self.immediate) && self.immediate].filter(it, it).size() <= 1'
-                    required:
-                    - repository
                     type: object
                 type: object
               databaseNamespaces:
@@ -683,10 +736,10 @@ spec:
                 type: string
               instances:
                 default: 3
-                description: Number of members, the primary included.
+                description: Number of members, the primary included. 0 stops the cluster and keeps its data.
                 format: int32
                 maximum: 16.0
-                minimum: 1.0
+                minimum: 0.0
                 type: integer
               networkPolicy:
                 default:
@@ -1435,6 +1488,13 @@ spec:
                     type: ClusterIP
                 description: The Services that lead to the primary and to the standbys.
                 properties:
+                  ipFamilyPolicy:
+                    description: How many IP families a Service has.
+                    enum:
+                    - SingleStack
+                    - PreferDualStack
+                    - RequireDualStack
+                    type: string
                   read:
                     default:
                       includeMaster: false
@@ -1532,6 +1592,34 @@ spec:
                 required:
                 - size
                 type: object
+              tls:
+                description: The certificate that PostgreSQL shows to clients. By default it is from the cluster's own authority.
+                properties:
+                  caSecret:
+                    description: Secret whose `ca.crt` has the root certificate, if `secret` lacks it, as with public authorities.
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  secret:
+                    description: Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without a restart.
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                required:
+                - secret
+                type: object
               update:
                 default:
                   strategy: automatic
@@ -1573,9 +1661,9 @@ spec:
             type: object
             x-kubernetes-validations:
             - message: 'durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3'
-              rule: self.durability.mode != 'quorum' || self.instances == 1 || self.durability.acks < self.instances
-            - message: 'bootstrap.restore: needs its repository in backup.repositories, with the encryptionSecret that its backups were made with'
-              rule: '!has(self.bootstrap.restore) || (has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
+              rule: self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances
+            - message: 'bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with'
+              rule: '!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
           status:
             description: The observed state of the cluster.
             properties:
@@ -1629,6 +1717,10 @@ spec:
                                 description: Bytes of the database.
                                 format: int64
                                 type: integer
+                              standby:
+                                description: The standby whose files were read; absent if they were the leader's.
+                                maxLength: 63
+                                type: string
                               startedAt:
                                 description: When it began.
                                 format: date-time

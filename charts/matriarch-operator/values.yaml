@@ -41,6 +41,13 @@ defaultMajor: 17
 # volume only with failover.replaceAfter, and status.members[].zone stays empty.
 watchNamespaces: []
 
+# On OpenShift, the platform assigns the users of the operator and of new clusters. `auto` asks the API server, which
+# `helm template` cannot do: write true there.
+openshift: auto
+
+# The DNS domain of Services, for the names in certificates. Empty: the operator finds it out.
+clusterDomain: ""
+
 # How many clusters are worked on at the same time.
 concurrency: 8
 

@@ -68,7 +68,7 @@ spec:
       serviceAccountName: singleton
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
+        runAsUser: 65532 # leave it out on OpenShift
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: copy

@@ -55,7 +55,7 @@ spec:
             matchLabels: {app: web}
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
+        runAsUser: 65532 # leave it out on OpenShift
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: elector
@@ -64,7 +64,7 @@ spec:
           args:
             - --election=web
             - --ttl=10s
-            - --http=0.0.0.0:4040
+            - --http=:4040
             - --use-cluster-credentials
           env:
             - name: POD_NAME

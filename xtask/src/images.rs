@@ -5,6 +5,7 @@ mod archive;
 pub(crate) mod clock;
 mod debian;
 mod drivers;
+pub(crate) mod earlier;
 mod patroni;
 pub(crate) mod pgbackrest;
 mod product;

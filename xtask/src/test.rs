@@ -5,6 +5,7 @@
 mod backup;
 mod chart;
 mod counts;
+mod environments;
 mod layers;
 
 use std::process::ExitCode;
@@ -21,7 +22,7 @@ pub(crate) struct Arguments {
     /// Only this layer.
     #[arg(value_enum)]
     layer: Option<Layer>,
-    /// For `e2e`, `operator` and `postgres`: only what has one of these in its name.
+    /// For `e2e`, `operator` and `postgres`: only what has one of these in its name. For `environments`: versions, such as 1.34.
     names: Vec<String>,
     /// For `e2e`: also those that take too long for CI. For `postgres` and `agent`: everything on every major version, and die
     /// after every step. For `operator`: die after every write.
@@ -36,6 +37,9 @@ pub(crate) struct Arguments {
     /// With `--repeat`: leave the first ones out, which were run before.
     #[arg(long, default_value_t = 0, requires = "repeat")]
     after: u64,
+    /// For the scenario `upgrade`: the revision to upgrade from.
+    #[arg(long, default_value = "9e8ea5b")]
+    from: String,
     /// For `e2e`: stop at the first failure and leave everything as it is, the rig too.
     #[arg(long)]
     keep: bool,
@@ -60,6 +64,9 @@ enum Layer {
     Chart,
     /// Scenarios on a real Kubernetes.
     E2e,
+    /// The demonstration and some scenarios on other versions of Kubernetes, with IPv6 and dual stack. Only by name or
+    /// with `--all`.
+    Environments,
 }
 
 impl Layer {
@@ -76,7 +83,8 @@ impl Layer {
             Self::Agent => layers::agent(arguments.all, arguments.major),
             Self::Operator => layers::operator(arguments.all, &arguments.names),
             Self::Chart => layers::chart(),
-            Self::E2e => layers::e2e(&arguments.names, arguments.all, arguments.keep),
+            Self::E2e => layers::e2e(&arguments.names, arguments.all, arguments.keep, &arguments.from),
+            Self::Environments => environments::run(&arguments.names),
         }
     }
 }
@@ -85,8 +93,14 @@ impl Layer {
 #[expect(clippy::unnecessary_wraps, reason = "every subcommand has this form")]
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let chosen: Vec<Layer> = match arguments.layer {
+        Some(Layer::E2e) if arguments.all && arguments.names.is_empty() => {
+            vec![Layer::E2e, Layer::Environments]
+        }
         Some(layer) => vec![layer],
-        None => Layer::value_variants().to_vec(),
+        None => {
+            let layers = Layer::value_variants().iter().copied();
+            layers.filter(|layer| arguments.all || *layer != Layer::Environments).collect()
+        }
     };
     let mut total = Counts::default();
     let (mut lines, mut failures) = (Vec::new(), Vec::new());

@@ -15,6 +15,18 @@
 {{- end -}}
 {{- end -}}
 
+{{- /* The name of cluster-wide objects. Several namespaced installations may have the same release name. */ -}}
+{{- define "operator.globalName" -}}
+{{- include "operator.fullname" . -}}
+{{- if .Values.watchNamespaces }}.{{ .Release.Namespace }}{{ end -}}
+{{- end -}}
+
+{{- /* Not empty on OpenShift. */ -}}
+{{- define "operator.openshift" -}}
+{{- $detected := .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
+{{- if ternary .Values.openshift $detected (kindIs "bool" .Values.openshift) }}true{{ end -}}
+{{- end -}}
+
 {{- define "operator.selector" -}}
 app.kubernetes.io/name: {{ include "operator.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -83,6 +95,14 @@ Kubernetes lets nobody grant what he does not hold: every verb in a member's Rol
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [get, list, watch, create, update, delete]
+{{- if include "operator.openshift" . }}
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices/restricted]
+  verbs: [create]
+{{- end }}
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [get, list, watch]
 # What Kubernetes made of a selector that somebody gave to pgwrite or pgread (K1).
 - apiGroups: [""]
   resources: [endpoints]

@@ -3,7 +3,7 @@
 Whoever applies a PostgresCluster with parameters that belong to the operator learns of all of them at once. The schema cannot
 say it, since it leaves the type of values open, so that they need no quotes. The operator refuses the same in SpecValid.
 */}}
-{{- $name := printf "%s-parameters" (include "operator.fullname" .) }}
+{{- $name := printf "%s-parameters" (include "operator.globalName" .) }}
 {{- $owned := list }}
 {{- $prefixes := list }}
 {{- range splitList "\n" (trim (.Files.Get "files/owned-parameters.txt")) }}

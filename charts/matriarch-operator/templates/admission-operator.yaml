@@ -3,7 +3,7 @@
 What the operator may not write although its role cannot say so: labels, owners and content are no part of a role. The
 kinds are those that it may write at all, so that another rule in `operator.rules` is limited from the start.
 */}}
-{{- $name := printf "%s-operator" (include "operator.fullname" .) }}
+{{- $name := printf "%s-operator" (include "operator.globalName" .) }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -15,7 +15,7 @@ spec:
   matchConstraints:
     resourceRules:
       {{- range include "operator.rules" . | fromYamlArray }}
-      {{- if not (contains "/" (first .resources)) }}
+      {{- if not (or (contains "/" (first .resources)) (has "namespaces" .resources)) }}
       - apiGroups: {{ toJson .apiGroups }}
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
@@ -61,7 +61,7 @@ spec:
         {'leases': ['get', 'list', 'watch', 'update'], 'configmaps': ['get', 'list', 'watch'],
         'secrets': ['get', 'list', 'watch'], 'pods': ['get', 'list', 'watch', 'patch'],
         'endpointslices': ['get', 'list', 'watch', 'update', 'create'], 'postgresclusters/status': ['get', 'patch'],
-        'events': ['create', 'patch']}
+        'endpointslices/restricted': ['create'], 'events': ['create', 'patch']}
   validations:
     - expression: >-
         request.namespace != 'kube-system' || variables.own
@@ -71,6 +71,7 @@ spec:
     - expression: >-
         variables.own || variables.adoption
         || 'matriarch.dev/cluster' in variables.labels || 'matriarch.dev/databases' in variables.labels
+        || (variables.kind == 'persistentvolumeclaims' && request.operation == 'UPDATE' && 'matriarch.dev/repository' in variables.labels)
         || variables.before.metadata.?ownerReferences.orValue([]).exists(owner, owner.apiVersion.startsWith('matriarch.dev/'))
         || (request.operation == 'DELETE' && variables.kind in ['endpoints', 'endpointslices'])
       message: the operator changes only what belongs to a PostgresCluster, by its label matriarch.dev/cluster or its owner

@@ -26,7 +26,7 @@ refusal, because a webhook that authorises may answer it, and a failover must no
         .namespace(request.namespace).check('patch').allowed()
 {{- end }}
 {{- if .Values.admissionPolicy.enabled }}
-{{- $name := include "operator.fullname" . }}
+{{- $name := include "operator.globalName" . }}
 {{- /*
 K18. The Role of a member lets it patch the pods of its cluster, for the label `role`; the same right would let it change
 their images.

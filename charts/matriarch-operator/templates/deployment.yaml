@@ -34,7 +34,7 @@ spec:
       {{- end }}
       {{- with .Values.podSecurityContext }}
       securityContext:
-        {{- toYaml . | nindent 8 }}
+        {{- toYaml (ternary . (omit . "runAsUser" "runAsGroup") (empty (include "operator.openshift" $))) | nindent 8 }}
       {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
@@ -48,7 +48,7 @@ spec:
           command: [/usr/local/bin/matriarch-operator]
           args:
             - run
-            - --http=0.0.0.0:{{ .Values.http.port }}
+            - --http=[::]:{{ .Values.http.port }}
             - --leader-election-namespace={{ .Release.Namespace }}
             - --agent-image={{ default (include "operator.image" .) .Values.agentImage }}
             {{- range $major, $image := .Values.postgresImages }}
@@ -75,6 +75,14 @@ spec:
             {{- with .Values.imagePullSecrets }}
             - name: MATRIARCH_IMAGE_PULL_SECRETS
               value: {{ range $index, $secret := . }}{{ if $index }},{{ end }}{{ $secret.name }}{{ end }}
+            {{- end }}
+            {{- if include "operator.openshift" . }}
+            - name: MATRIARCH_OPENSHIFT
+              value: "true"
+            {{- end }}
+            {{- with .Values.clusterDomain }}
+            - name: MATRIARCH_CLUSTER_DOMAIN
+              value: {{ . | quote }}
             {{- end }}
             - name: MATRIARCH_LOG
               value: {{ .Values.log | quote }}

@@ -71,7 +71,7 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ $name }}-{{ $role }}
+  name: {{ include "operator.globalName" $ }}-{{ $role }}
   labels:
     {{- include "operator.labels" $ | nindent 4 }}
     rbac.authorization.k8s.io/aggregate-to-{{ $role }}: "true"

@@ -2,7 +2,7 @@
 //!
 //! The cluster's user decides none of this. Those settings arrive in a ConfigMap.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ pub struct Config {
     /// Its address.
     #[arg(long, env = "POD_IP")]
     pub pod_ip: IpAddr,
+    /// Its addresses of both IP families, in a dual-stack cluster.
+    #[arg(long, env = "POD_IPS", value_delimiter = ',')]
+    pub pod_ips: Vec<IpAddr>,
     /// Its node.
     #[arg(long, env = "NODE_NAME")]
     pub node_name: String,
@@ -130,7 +133,7 @@ impl SupervisorConfig {
 }
 
 fn any_address(port: u16) -> SocketAddr {
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port)
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)
 }
 
 #[cfg(test)]

@@ -161,7 +161,7 @@ impl Driver {
         let pods: BTreeSet<String> = wanted.members.keys().cloned().collect();
         self.member_pods.watch_exactly(&pods);
         self.member_pods.update_peer_addresses();
-        self.routes.watch_write_slice(&wanted.services.write);
+        self.routes.watch_write_slices(&wanted.services);
         let terminating = *self.context.postmaster.terminating().borrow();
         let around = LoopState {
             postgres: self.corrected_postgres(),

@@ -20,7 +20,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ha::{Announcement, Boot, MemberName, Peer};
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
@@ -75,8 +74,8 @@ impl Channel {
     ///
     /// # Errors
     /// The address is taken.
-    pub async fn bind(options: ChannelOptions) -> io::Result<Self> {
-        let listener = TcpListener::bind(options.listen).await?;
+    pub fn bind(options: ChannelOptions) -> io::Result<Self> {
+        let listener = listener::bind(options.listen)?;
         let local = listener.local_addr()?;
         let shared = Arc::new(Shared {
             table: Mutex::new(PeerTable::new(options.member.clone(), options.boot)),

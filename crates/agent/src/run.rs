@@ -6,7 +6,6 @@
 use anyhow::Context;
 use kubernetes::client::Origin;
 use rustix::process::{Signal, set_parent_process_death_signal};
-use tokio::net::TcpListener;
 
 use crate::config::Config;
 use crate::driver;
@@ -32,8 +31,7 @@ pub fn run(config: Config, api_server: Origin) -> anyhow::Result<()> {
 async fn serve(config: Config, api_server: Origin) -> anyhow::Result<()> {
     let postmaster = Postmaster::connect(LoopProgress::default()).await.context("no supervisor")?;
     let status = StatusHandle::new();
-    let listener = TcpListener::bind(config.http_listen)
-        .await
+    let listener = listener::bind(config.http_listen)
         .with_context(|| format!("cannot listen on {}", config.http_listen))?;
     tokio::spawn(http::serve(listener, status.clone()));
     let options = peers::ChannelOptions {
@@ -46,7 +44,7 @@ async fn serve(config: Config, api_server: Origin) -> anyhow::Result<()> {
         live_port: Some(api::names::ports::LIVE),
     };
     let channel =
-        Channel::bind(options).await.with_context(|| format!("cannot listen on {}", config.peer_listen))?;
+        Channel::bind(options).with_context(|| format!("cannot listen on {}", config.peer_listen))?;
     tracing::info!(member = %config.pod_name, boot = %postmaster.boot(), "the agent runs");
     tokio::select! {
         ended = driver::run(config, api_server, postmaster.clone(), channel, status) => ended.context("the driver ended"),

@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     /// A member that does not speak yet.
-    async fn mute(&self, ordinal: u8, boot: u64) -> Channel {
+    fn mute(&self, ordinal: u8, boot: u64) -> Channel {
         let options = ChannelOptions {
             listen: SocketAddr::new(address(ordinal), self.port),
             member: name(ordinal),
@@ -90,11 +90,11 @@ impl Cluster {
             port: self.port,
             live_port: None,
         };
-        Channel::bind(options).await.unwrap()
+        Channel::bind(options).unwrap()
     }
 
-    async fn member(&self, ordinal: u8, boot: u64, peers: &[u8]) -> Channel {
-        let channel = self.mute(ordinal, boot).await;
+    fn member(&self, ordinal: u8, boot: u64, peers: &[u8]) -> Channel {
+        let channel = self.mute(ordinal, boot);
         let leaf = self.leaf();
         channel.set_tls(self.authority.certificate_pem(), leaf.certificate_pem(), leaf.key_pem()).unwrap();
         channel.announce(words(ordinal, boot));
@@ -135,7 +135,7 @@ fn hears(channel: &Channel, ordinal: u8, test: impl Fn(&ha::Peer) -> bool) -> bo
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_hear_and_confirm_each_other() {
     let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]).await, cluster.member(1, 2, &[0, 1]).await);
+    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
     eventually("both hear", || hears(&zero, 1, |_| true) && hears(&one, 0, |_| true)).await;
     eventually("confirmed", || hears(&zero, 1, |peer| peer.confirmed_at.is_some())).await;
     let confirmed = |channel: &Channel, of| channel.heard()[&name(of)].confirmed_at;
@@ -150,7 +150,7 @@ async fn two_members_hear_and_confirm_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_member_notes_reaches_the_others_and_goes_again() {
     let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]).await, cluster.member(1, 2, &[0, 1]).await);
+    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
     let kept = api::KeptWal { path: "/data/diverged/1".into(), bytes: 16_777_216 };
     one.note(Notes { diverged_wal: vec![kept.clone()], ..Notes::default() });
     let seen = |channel: &Channel| {
@@ -166,8 +166,8 @@ async fn what_a_member_notes_reaches_the_others_and_goes_again() {
 async fn news_travel_at_once_and_wake_the_driver_and_repetition_does_not() {
     let cluster = Cluster::new();
     let all = [0, 1, 2];
-    let zero = cluster.member(0, 1, &all).await;
-    let (one, two) = (cluster.member(1, 1, &all).await, cluster.member(2, 1, &all).await);
+    let zero = cluster.member(0, 1, &all);
+    let (one, two) = (cluster.member(1, 1, &all), cluster.member(2, 1, &all));
     let everybody = |channel: &Channel| channel.heard().len() == 2;
     eventually("all hear all", || everybody(&zero) && everybody(&one) && everybody(&two)).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -191,9 +191,9 @@ async fn news_travel_at_once_and_wake_the_driver_and_repetition_does_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_is_neither_heard_nor_told() {
     let cluster = Cluster::new();
-    let zero = cluster.member(0, 1, &[0, 1]).await;
+    let zero = cluster.member(0, 1, &[0, 1]);
     let theirs = authority();
-    let stranger = cluster.mute(1, 6).await;
+    let stranger = cluster.mute(1, 6);
     let leaf = peer_leaf(&theirs);
     // It trusts everybody it could meet, and signs for itself.
     let bundle = cluster.authority.certificate_pem().to_owned() + theirs.certificate_pem();
@@ -250,7 +250,7 @@ fn kept(ordinal: u8) -> Kept {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_proves_membership_may_ask_what_is_kept_of_a_lost_record() {
     let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]).await, cluster.member(1, 2, &[0, 1]).await);
+    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
     let operator = client(&cluster.authority, &cluster.leaf());
     assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "no turn has said anything");
     zero.set_lost_record_answer(Some(kept(0)), agent::clock::now());
@@ -272,7 +272,7 @@ async fn who_proves_membership_may_ask_what_is_kept_of_a_lost_record() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_that_asks_is_not_answered_nor_believed() {
     let cluster = Cluster::new();
-    let zero = cluster.member(0, 1, &[]).await;
+    let zero = cluster.member(0, 1, &[]);
     zero.set_lost_record_answer(Some(kept(0)), agent::clock::now());
     let (stranger, ours) = (authority(), cluster.leaf());
     let refused = ask(&cluster, &client(&cluster.authority, &peer_leaf(&stranger)), 0).await;
@@ -317,7 +317,7 @@ async fn who_is_silent_or_does_not_know_the_question_has_not_answered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() {
     let cluster = Cluster::new();
-    let zero = cluster.member(0, 1, &[0, 2]).await;
+    let zero = cluster.member(0, 1, &[0, 2]);
     let mut one = speaker(&cluster, 0).await;
     let mut said = 0;
     let mut speak = async || {
@@ -334,7 +334,7 @@ async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() 
         strangers.push(TcpStream::connect((address(0), cluster.port)).await.unwrap());
     }
     speak().await;
-    let _two = cluster.member(2, 1, &[0, 2]).await;
+    let _two = cluster.member(2, 1, &[0, 2]);
     let took = eventually("a new member is heard", || hears(&zero, 2, |_| true)).await;
     assert!(took < Duration::from_secs(1), "{took:?}");
     speak().await;
@@ -344,7 +344,7 @@ async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_endless_message_ends_the_connection() {
     let cluster = Cluster::new();
-    let zero = cluster.member(0, 1, &[]).await;
+    let zero = cluster.member(0, 1, &[]);
     let mut stream = speaker(&cluster, 0).await;
     stream.write_u32(1 << 30).await.unwrap();
     stream.flush().await.unwrap();
@@ -356,12 +356,12 @@ async fn an_endless_message_ends_the_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
     let cluster = Cluster::new();
-    let zero = cluster.member(0, 1, &[0, 1]).await;
+    let zero = cluster.member(0, 1, &[0, 1]);
     // Another runtime, so that the whole member can die at once, as a process does.
     let life = |boot: u64| {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let channel = runtime.block_on(cluster.member(1, boot, &[0, 1]));
+        let channel = runtime.block_on(async { cluster.member(1, boot, &[0, 1]) });
         (runtime, channel)
     };
     let (runtime, channel) = tokio::task::block_in_place(|| life(5));
@@ -385,7 +385,7 @@ async fn a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_change_under_way() {
     let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]).await, cluster.member(1, 2, &[0, 1]).await);
+    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
     let next = authority();
     let both = cluster.authority.certificate_pem().to_owned() + next.certificate_pem();
     let (old, new) = (cluster.leaf(), peer_leaf(&next));

@@ -145,6 +145,10 @@ pub struct StoredBackup {
     /// Whether pages of the database had wrong checksums.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
+    /// The standby whose files were read; absent if they were the leader's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub standby: Option<String>,
     /// UID of the PostgresBackup that asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]

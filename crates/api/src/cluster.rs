@@ -20,11 +20,12 @@ mod scheduling;
 mod services;
 pub mod status;
 mod storage;
+mod tls;
 mod update;
 
-pub use backup::{Backup, BackupType, Repository, Retention, Schedule};
+pub use backup::{Backup, BackupSource, BackupType, Repository, Retention, Schedule};
 pub use backup_status::{ArchiveGap, BackupStatus, GapCause, LastBackup, RepositoryStatus};
-pub use backup_store::{Azure, Gcs, S3, Store, StoreAccess, keys as backup_keys};
+pub use backup_store::{Azure, Gcs, S3, Store, StoreAccess, Volume, keys as backup_keys};
 pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use durability::{Durability, DurabilityMode, Failover, WhenShort};
 pub use network::MemberNetworkPolicy;
@@ -32,9 +33,10 @@ pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
 pub use scheduling::{Resources, Scheduling, SecurityContext};
-pub use services::{ReadService, ServiceType, Services, WriteService};
+pub use services::{IpFamilyPolicy, ReadService, ServiceType, Services, WriteService};
 pub use status::{Pinned, PostgresClusterStatus};
 pub use storage::Storage;
+pub use tls::{SecretReference, Tls, keys as tls_keys};
 pub use update::{Update, UpdateStrategy};
 
 /// The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.
@@ -94,10 +96,10 @@ pub use update::{Update, UpdateStrategy};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self.durability.mode != 'quorum' || self.instances == 1 || self.durability.acks < self.instances")
+    validation = Rule::new("self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances")
         .message("durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3"),
-    validation = Rule::new("!has(self.bootstrap.restore) || (has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))")
-        .message("bootstrap.restore: needs its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
+    validation = Rule::new("!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))")
+        .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
 )]
 pub struct PostgresClusterSpec {
     /// Major version of PostgreSQL, 15 to 19. When left out, the operator's default is chosen once and kept.
@@ -118,9 +120,9 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub image_pull_policy: ImagePullPolicy,
 
-    /// Number of members, the primary included.
+    /// Number of members, the primary included. 0 stops the cluster and keeps its data.
     #[serde(default = "default_instances")]
-    #[schemars(range(min = 1, max = 16))]
+    #[schemars(range(min = 0, max = 16))]
     pub instances: i32,
 
     /// Volumes of the members.
@@ -154,6 +156,10 @@ pub struct PostgresClusterSpec {
     /// The Services that lead to the primary and to the standbys.
     #[serde(default)]
     pub services: Services,
+
+    /// The certificate that PostgreSQL shows to clients. By default it is from the cluster's own authority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
 
     /// Who may connect to members.
     #[serde(default)]

@@ -97,6 +97,10 @@ pub mod reasons {
     pub const OLD_MINOR_VERSION: &str = "OldMinorVersion";
     /// All members run the newest minor version that the operator knows.
     pub const NEWEST_MINOR_VERSION: &str = "NewestMinorVersion";
+    /// `spec.instances` is 0.
+    pub const STOPPED: &str = "Stopped";
+    /// The certificate that `spec.tls` names cannot be used.
+    pub const CERTIFICATE_REFUSED: &str = "CertificateRefused";
     /// `spec.paused` is set.
     pub const PAUSED: &str = "Paused";
     /// All members are healthy.

@@ -26,16 +26,17 @@ mod size;
 
 pub use backups::PostgresBackup;
 pub use cluster::{
-    ArchiveGap, Azure, Backup, BackupStatus, BackupType, Bootstrap, DeletionPolicy, Durability,
-    DurabilityMode, Failover, GapCause, Gcs, HbaSecret, ImagePullPolicy, Init, LastBackup, LastDrill,
-    LocaleProvider, ObjectKey, Obstacle, Pinned, Postgres, PostgresCluster, PostgresClusterSpec,
+    ArchiveGap, Azure, Backup, BackupSource, BackupStatus, BackupType, Bootstrap, DeletionPolicy, Durability,
+    DurabilityMode, Failover, GapCause, Gcs, HbaSecret, ImagePullPolicy, Init, IpFamilyPolicy, LastBackup,
+    LastDrill, LocaleProvider, ObjectKey, Obstacle, Pinned, Postgres, PostgresCluster, PostgresClusterSpec,
     PostgresClusterStatus, ReadService, Repository, RepositoryStatus, Resources, Restore, RestoreDrill,
-    RestoreDrillStatus, RestoreTarget, Retention, RunningDrill, S3, Schedule, Scheduling, SecurityContext,
-    ServiceType, Services, SqlFile, Storage, Store, StoreAccess, SuperuserLogin, Update, UpdateStrategy,
-    WhenShort, WriteService, backup_keys,
+    RestoreDrillStatus, RestoreTarget, Retention, RunningDrill, S3, Schedule, Scheduling, SecretReference,
+    SecurityContext, ServiceType, Services, SqlFile, Storage, Store, StoreAccess, SuperuserLogin, Tls,
+    Update, UpdateStrategy, Volume, WhenShort, WriteService, backup_keys,
     status::{
         ElectorateStatus, KeptWal, LastDataLoss, LastFailover, MemberRole, MemberStatus, Phase, Restored,
     },
+    tls_keys,
 };
 pub use crd::crds;
 pub use databases::{PostgresDatabase, PostgresRole};

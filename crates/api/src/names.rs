@@ -112,6 +112,11 @@ pub fn backup_key_secret(cluster: &str) -> String {
     format!("{cluster}-backup-key")
 }
 
+/// The StatefulSet, the Service and the Secret of the cluster's volume repository.
+pub fn repository(cluster: &str) -> String {
+    format!("{cluster}-repository")
+}
+
 /// The PostgresBackup that shows a backup which nobody asked for. Names in the repository are such as
 /// `20261220-010000F_20261224-010000I`, and the last part alone is unique.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {

@@ -2,10 +2,12 @@
 //!
 //! Every value is one line of an INI file. Must never let a value end its line, and never show a secret when it is printed.
 
-use std::fmt::{self, Write};
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use crate::error::Error;
+use crate::private_files::Secret;
+use crate::remote::Remote;
 
 /// The name under which pgBackRest knows the database. Each cluster has a path of its own, so one name is enough.
 pub(crate) const STANZA: &str = "postgres";
@@ -13,23 +15,6 @@ pub(crate) const STANZA: &str = "postgres";
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
 /// More backups than anybody makes: pgBackRest removes none by itself, and does not warn about that.
 const ALL_BACKUPS: u32 = 9_999_999;
-
-/// A text that is never printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub(crate) String);
-
-impl Secret {
-    /// Keeps this text.
-    pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
-    }
-}
 
 /// Where backups and archive of one cluster are.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +38,8 @@ pub enum Store {
     Azure(Azure),
     /// Google Cloud Storage.
     Gcs(Gcs),
+    /// The file system of a pgBackRest server.
+    Host(Remote),
 }
 
 /// A bucket.
@@ -118,6 +105,8 @@ pub struct Server {
     pub port: u16,
     /// How many processes compress and transfer at the same time.
     pub processes: usize,
+    /// A standby with the same paths, from which a backup reads the files.
+    pub standby: Option<Remote>,
 }
 
 /// The file's content. `authorities`: the file with the certificates that the store's one is checked with; `state`: a directory
@@ -133,7 +122,9 @@ pub(crate) fn render(
     let mut out = Lines("[global]\n".to_owned());
     render_store(&mut out, store, state)?;
     out.line("repo1-path", path, "prefix")?;
-    out.line("repo1-storage-ca-file", &path_of(authorities), "the path of the certificates")?;
+    if !matches!(store, Store::Host(_)) {
+        out.line("repo1-storage-ca-file", &path_of(authorities), "the path of the certificates")?;
+    }
     out.line("repo1-cipher-type", "aes-256-cbc", "the cipher")?;
     out.line("repo1-cipher-pass", &passphrase.0, "the passphrase in encryptionSecret")?;
     out.line("repo1-retention-full", &ALL_BACKUPS.to_string(), "the retention")?;
@@ -156,16 +147,28 @@ pub(crate) fn render(
     out.line("log-level-stderr", "warn", "the log")?;
     out.line("log-timestamp", "n", "the log")?;
     let _ = writeln!(out.0, "[{STANZA}]");
-    out.line("pg1-path", &path_of(&server.data), "the data directory")?;
-    out.line("pg1-socket-path", &path_of(&server.socket), "the socket")?;
-    out.line("pg1-port", &server.port.to_string(), "the port")?;
-    out.line("pg1-user", "postgres", "the user")?;
+    for pg in ["pg1"].into_iter().chain(server.standby.as_ref().and(Some("pg2"))) {
+        out.line(&format!("{pg}-path"), &path_of(&server.data), "the data directory")?;
+        out.line(&format!("{pg}-socket-path"), &path_of(&server.socket), "the socket")?;
+        out.line(&format!("{pg}-port"), &server.port.to_string(), "the port")?;
+        out.line(&format!("{pg}-user"), "postgres", "the user")?;
+    }
+    if let Some(standby) = &server.standby {
+        out.line("backup-standby", "y", "the standby")?;
+        for (name, value) in standby.client_options(state, "pg2-host")? {
+            out.line(&name, &value, "the standby")?;
+        }
+    }
     Ok(out.0)
 }
 
 fn render_store(out: &mut Lines, store: &Store, state: &Path) -> Result<(), Error> {
     let style = |path_style| if path_style { "path" } else { "host" };
     match store {
+        Store::Host(remote) => {
+            let options = remote.client_options(state, "repo1-host")?;
+            options.iter().try_for_each(|(name, value)| out.line(name, value, "volume"))
+        }
         Store::S3(s3) => {
             out.line("repo1-type", "s3", "the store")?;
             out.line("repo1-s3-bucket", &s3.bucket, "bucket")?;
@@ -239,7 +242,8 @@ mod tests {
     }
 
     fn rendered(bucket: &str) -> Result<String, Error> {
-        let server = Server { data: "/data".into(), socket: "/run".into(), port: 5432, processes: 0 };
+        let server =
+            Server { data: "/data".into(), socket: "/run".into(), port: 5432, processes: 0, standby: None };
         render(&repository(bucket), &server, Path::new("/ca"), Path::new("/state"))
     }
 

@@ -85,10 +85,16 @@ fn advice(code: Option<i32>, said: &str) -> &'static str {
         "; set region and endpoint to those of the bucket"
     } else if says(&["failed with 507", "QuotaExceeded", "StorageFull"]) {
         "; the store is full, so make room there or shorten the retention"
+    } else if says(&["No space left on device"]) {
+        "; the volume is full, so raise its size"
     } else if says(&["failed with 401", "failed with 403", "authentication token", "azure-key"]) {
         "; check the keys in credentialsSecret, and whether they may read and write the bucket"
     } else if says(&["failed with 404"]) {
         "; create the bucket or container, or correct its name"
+    } else if says(&["-repository."])
+        && says(&["unable to connect", "unable to get address", "timeout connecting"])
+    {
+        "; the pod of the volume does not answer, and kubectl describe pod says why"
     } else if says(&["certificate"]) {
         "; put the certificate of the store's authority into caSecret, and check the name in endpoint"
     } else if matches!(code, Some(49 | 72))

@@ -5,9 +5,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -20,6 +17,7 @@ use crate::error::Error;
 use crate::error_text::summarise;
 use crate::info::{Answer, Info};
 use crate::installation::{ENVIRONMENT, Installation};
+use crate::private_files::write_private;
 
 /// For answers and small files. pgBackRest itself gives up a connection after a minute, and tries again meanwhile.
 const SHORT: Duration = Duration::from_secs(180);
@@ -31,6 +29,12 @@ const INFO: &str = "info";
 const KEPT_LINES: usize = 200;
 /// pgBackRest's code for a file that exists with other content.
 const DUPLICATE: i32 = 45;
+/// The exit code of `archive-get` for a file that was not archived.
+const NOT_FOUND: i32 = 1;
+
+fn data_option(data: &Path) -> OsString {
+    ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
+}
 
 /// How much a backup copies. Each stands in for those after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -65,26 +69,15 @@ impl PgBackRest {
         repository: &Repository,
         server: &Server,
     ) -> Result<Self, Error> {
-        let failed = |path: &Path| {
-            let path = path.to_owned();
-            move |source| Error::Write { path, source }
-        };
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed(directory))?;
         if let Store::Gcs(gcs) = &repository.store {
-            let path = directory.join(GCS_KEY_FILE);
-            write_private(&path, &gcs.key.0).map_err(failed(&path))?;
+            write_private(directory, GCS_KEY_FILE, &gcs.key.0)?;
         }
         let authorities = match &repository.authority {
             None => installation.authorities(),
-            Some(certificates) => {
-                let path = directory.join("authority.crt");
-                write_private(&path, certificates).map_err(failed(&path))?;
-                path
-            }
+            Some(certificates) => write_private(directory, "authority.crt", certificates)?,
         };
-        let configuration = directory.join("pgbackrest.conf");
         let text = render(repository, server, &authorities, directory)?;
-        write_private(&configuration, &text).map_err(failed(&configuration))?;
+        let configuration = write_private(directory, "pgbackrest.conf", &text)?;
         Ok(Self { installation: installation.clone(), configuration })
     }
 
@@ -133,11 +126,11 @@ impl PgBackRest {
         }
     }
 
-    /// Backs up the running server. Its WAL must be archived meanwhile. The backup keeps the annotation, a name and a value.
+    /// Backs up the running server. Its WAL must be archived meanwhile. The backup keeps the annotations, as names and values.
     ///
     /// # Errors
     /// Whatever pgBackRest says. What was copied is used by the next attempt.
-    pub async fn back_up(&self, kind: Kind, annotation: Option<(&str, &str)>) -> Result<(), Error> {
+    pub async fn back_up(&self, kind: Kind, annotations: &[(&str, &str)]) -> Result<(), Error> {
         let kind = match kind {
             Kind::Full => "--type=full",
             Kind::Differential => "--type=diff",
@@ -145,7 +138,8 @@ impl PgBackRest {
         };
         // Without `no-expire-auto`, a backup fails when an old one cannot be removed.
         let mut arguments = vec![kind.into(), "--no-expire-auto".into()];
-        arguments.extend(annotation.map(|(name, value)| format!("--annotation={name}={value}").into()));
+        arguments
+            .extend(annotations.iter().map(|(name, value)| format!("--annotation={name}={value}").into()));
         self.run("backup", &arguments, LONG).await.map(drop)
     }
 
@@ -166,9 +160,21 @@ impl PgBackRest {
     /// # Errors
     /// There is no such backup, or the directory is not empty.
     pub async fn restore(&self, backup: &str, to: &Path) -> Result<(), Error> {
-        let mut to_path = OsString::from("--pg1-path=");
-        to_path.push(to);
-        self.run("restore", &[to_path, format!("--set={backup}").into()], LONG).await.map(drop)
+        // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway (B8).
+        let options = [data_option(to), format!("--set={backup}").into(), "--no-checksum-page-error".into()];
+        self.run("restore", &options, LONG).await.map(drop)
+    }
+
+    /// Copies a file of the archive into the `pg_wal` of a restored directory. Returns false if the archive lacks it.
+    ///
+    /// # Errors
+    /// The store cannot be reached, or the file is damaged.
+    pub async fn fetch(&self, file: &str, data: &Path) -> Result<bool, Error> {
+        let arguments = [data_option(data), file.into(), data.join("pg_wal").join(file).into()];
+        match self.run("archive-get", &arguments, SHORT).await {
+            Err(Error::Failed { code: Some(NOT_FOUND), .. }) => Ok(false),
+            other => other.map(|_| true),
+        }
     }
 
     /// PostgreSQL's `restore_command`, by which a recovering server gets WAL from the archive.
@@ -207,10 +213,9 @@ impl PgBackRest {
     ) -> Result<Vec<u8>, Error> {
         let mut option = OsString::from("--config=");
         option.push(&self.configuration);
-        let mut program = tokio::process::Command::new(self.installation.program());
-        program.env_clear().envs(ENVIRONMENT).kill_on_drop(true);
-        program.arg(command).arg(option).arg(format!("--stanza={STANZA}")).args(arguments);
-        program.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut program = self.installation.command(command);
+        program.arg(option).arg(format!("--stanza={STANZA}")).args(arguments);
+        program.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = program.spawn().map_err(Error::Run)?;
         let (mut out, err) = (child.stdout.take(), child.stderr.take());
         let (mut answer, mut said) = (Vec::new(), VecDeque::new());
@@ -245,19 +250,6 @@ impl PgBackRest {
             Ok(Ok(status)) => Err(Error::Failed { command, code: status.code(), said }),
         }
     }
-}
-
-/// A file of mode 0600 from its first byte on, whole or not at all.
-fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    file.write_all(text.as_bytes())?;
-    drop(file);
-    fs::rename(&new, path)
 }
 
 #[cfg(test)]

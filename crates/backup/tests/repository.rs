@@ -112,6 +112,7 @@ impl World {
     /// pgBackRest for the database in this directory.
     fn configure(&self, database: &str, repository: &Repository) -> PgBackRest {
         let server = Server {
+            standby: None,
             data: self.path(database),
             socket: self.directory.path().to_owned(),
             port: 5432,
@@ -221,9 +222,9 @@ async fn what_was_archived_and_backed_up_is_restored() {
         let end = Arc::clone(&end);
         move || watch_processes(&end)
     });
-    repository.back_up(Kind::Full, None).await.unwrap();
+    repository.back_up(Kind::Full, &[]).await.unwrap();
     world.query("INSERT INTO t VALUES (2)");
-    repository.back_up(Kind::Incremental, None).await.unwrap();
+    repository.back_up(Kind::Incremental, &[]).await.unwrap();
     end.store(true, Ordering::Relaxed);
     assert_eq!(watching.join().unwrap(), Vec::<String>::new(), "secrets are shown");
     let info = repository.info().await.unwrap();
@@ -270,7 +271,7 @@ async fn an_expired_backup_takes_with_it_what_depends_on_it_and_the_archive_befo
     let mut names = Vec::new();
     for kind in [Kind::Full, Kind::Differential, Kind::Incremental, Kind::Full, Kind::Incremental] {
         world.query("SELECT pg_switch_wal()");
-        repository.back_up(kind, Some(("request", "some uid"))).await.unwrap();
+        repository.back_up(kind, &[("request", "some uid")]).await.unwrap();
         let last = repository.info().await.unwrap().backup.pop().unwrap();
         assert_eq!(last.kind, kind);
         assert_eq!(last.annotation.unwrap()["request"], "some uid");

@@ -28,15 +28,18 @@ pub struct Deletion {
     pub dependents: Dependents,
     /// Whether the deletion fails if the object has changed since it was read. The UID is compared in any case.
     pub unchanged: bool,
+    /// Replaces the grace period of a pod.
+    pub grace_seconds: Option<u32>,
 }
 
 impl Deletion {
     /// Deletes this version of this object, and its dependents after it.
-    pub const UNCHANGED: Self = Self { dependents: Dependents::Background, unchanged: true };
+    pub const UNCHANGED: Self =
+        Self { dependents: Dependents::Background, unchanged: true, grace_seconds: None };
     /// Deletes this object in any version, and its dependents after it.
-    pub const SAME: Self = Self { dependents: Dependents::Background, unchanged: false };
+    pub const SAME: Self = Self { dependents: Dependents::Background, unchanged: false, grace_seconds: None };
     /// Deletes this version of this object and leaves its dependents.
-    pub const ORPHAN: Self = Self { dependents: Dependents::Orphan, unchanged: true };
+    pub const ORPHAN: Self = Self { dependents: Dependents::Orphan, unchanged: true, grace_seconds: None };
 }
 
 impl Calls {
@@ -57,6 +60,7 @@ impl Calls {
                 Dependents::Foreground => PropagationPolicy::Foreground,
                 Dependents::Orphan => PropagationPolicy::Orphan,
             }),
+            grace_period_seconds: how.grace_seconds,
             preconditions: Some(Preconditions { uid, resource_version: version.filter(|_| how.unchanged) }),
             ..DeleteParams::default()
         };

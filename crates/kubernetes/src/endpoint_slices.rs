@@ -107,6 +107,7 @@ impl SliceState {
         let endpoints = slice
             .endpoints
             .iter()
+            .flatten()
             .map(|endpoint| {
                 let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
                 (uid, endpoint.addresses.clone())
@@ -326,7 +327,7 @@ pub fn build_slice(
     endpoints.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     EndpointSlice {
         address_type: family.as_str().to_owned(),
-        endpoints,
+        endpoints: Some(endpoints),
         metadata: ObjectMeta {
             name: Some(route.slice_name(family)),
             namespace: Some(route.namespace.clone()),

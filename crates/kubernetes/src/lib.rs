@@ -17,6 +17,7 @@ pub mod conditions;
 pub mod delete;
 pub mod endpoint_slices;
 pub mod events;
+mod finalizers;
 pub mod labels;
 pub mod leader_election;
 pub mod nodes;

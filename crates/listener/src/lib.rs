@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 
+mod bind;
 mod connection_limit;
 pub mod http;
 
+pub use bind::{bind, bind_std};
 pub use connection_limit::{ConnectionLimit, ConnectionSlot};
 
 /// Pause after an error of the listener itself, such as too many open files.

@@ -22,10 +22,10 @@ fn main() -> anyhow::Result<()> {
         major: 17,
         agent_image: "matriarch".to_owned(),
         allow_host_access: false,
-        image_pull_secrets: Vec::new(),
+        platform: operator::config::Platform::default(),
     };
     let cluster = validate_spec(&cluster, None, &defaults, &EarlierChoices::default())?;
-    let mut role = rbac::role(&cluster, &cluster.pods(cluster.instances()).into_iter().collect());
+    let mut role = rbac::role(&cluster, &cluster.pods(3).into_iter().collect());
     backup::allow_secrets(&mut role, &cluster);
     println!("{}", serde_json::to_string(&role.rules.context("the Role has no rules")?)?);
     Ok(())

@@ -7,7 +7,11 @@ use k8s_openapi::{
 };
 
 /// Words of a refusal, and what a user can do about it. The first that fits counts.
-const ADVICE: [(&str, &str); 8] = [
+const ADVICE: [(&str, &str); 9] = [
+    (
+        "security context constraint",
+        "write securityContext: {} in the spec, so that OpenShift assigns the user",
+    ),
     ("must specify", "write what it asks for in spec.resources"),
     ("exceeded quota", "raise that ResourceQuota, or ask for less in spec.resources"),
     ("violates PodSecurity", "correct spec.podTemplate or spec.securityContext, or relabel the namespace"),

@@ -10,14 +10,13 @@ use api::{conditions::reasons, names};
 use k8s_openapi::{
     api::{
         apps::v1::StatefulSet,
-        core::v1::{ConfigMap, PersistentVolumeClaim, Service},
+        core::v1::{ConfigMap, Service},
         discovery::v1::EndpointSlice,
     },
-    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::api::{Patch, PatchParams};
 use kubernetes::{
-    CallError, Calls, FieldManager, bounded,
+    CallError, Calls, FieldManager,
     delete::{Deleted, Deletion},
     endpoint_slices::{IpFamily, Route, Slices},
     record::{Created, RecordRead, RecordStore},
@@ -43,9 +42,11 @@ mod claim_deletion;
 pub mod dry_run;
 mod error;
 mod network_policy;
+mod repository;
 mod retained_objects;
 mod service_selector;
 pub mod stale_slices;
+mod storage;
 
 pub use applier::Applier;
 pub use error::ApplyError;
@@ -73,9 +74,9 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// `pgwrite` and `pgread`, if they had a selector that was removed.
     pub removed_selectors: Vec<String>,
-    /// The first claim that could not grow. All other objects are written nevertheless, because a storage
-    /// class that does not allow growth must not keep the operator from managing the cluster.
-    claim_error: Option<ApplyError>,
+    /// The first error of the volume repository, or of a claim that could not grow. All other objects are written
+    /// nevertheless, because neither must keep the operator from managing the members.
+    storage_error: Option<ApplyError>,
 }
 
 /// Writes the desired state; `None` changes nothing but stale EndpointSlices.
@@ -123,7 +124,7 @@ async fn apply_desired(
     let changes = write_objects(applier, observed, &desired.cluster, objects, members);
     results.changes = Box::pin(changes).await?;
     results.rotation.completed.clone_from(&objects.certificates.rotation.completed);
-    results.changes.claim_error.take().map_or(Ok(()), Err)
+    results.changes.storage_error.take().map_or(Ok(()), Err)
 }
 
 /// Tells members that the operator is paused. Otherwise a member that was asked to give up the leadership
@@ -161,6 +162,7 @@ async fn write_objects(
         routes,
         disruption_budget,
         network_policy,
+        repository,
         growing_claims,
         create_record,
     } = objects;
@@ -199,6 +201,7 @@ async fn write_objects(
         .iter()
         .map(|route| route.service.clone())
         .chain([names::headless_service(&cluster.name)])
+        .chain(repository.iter().map(|_| names::repository(&cluster.name)))
         .collect();
     delete_renamed_services(calls, cluster, &services)
         .await
@@ -223,22 +226,19 @@ async fn write_objects(
     )
     .await?;
 
+    if let Some(repository) = repository {
+        changes.storage_error = Box::pin(repository::apply(applier, cluster, repository)).await.err();
+    }
     for claim in growing_claims {
-        let name = || claim.metadata.name.clone().unwrap_or_default();
-        if let Err(source) = grow_claim(calls, cluster, claim).await {
-            changes.claim_error.get_or_insert(ApplyError::Grow { claim: name(), source });
+        if let Err(error) = storage::grow_claim(calls, claim, cluster.spec.storage.size).await {
+            changes.storage_error.get_or_insert(error);
         }
     }
-    let existing = observed.objects.stateful_set.as_ref();
-    if let Some(existing) = existing.filter(|existing| claim_template_differs(existing, stateful_set)) {
-        // The next reconciliation creates the StatefulSet again. Its pods stay.
-        let deletion = calls.delete(existing, Deletion::ORPHAN).await;
-        deletion.map_err(|source| ApplyError::ClaimTemplate { source })?;
-        return Ok(changes);
+    if storage::apply_stateful_set(applier, cluster, observed.objects.stateful_set.as_ref(), stateful_set)
+        .await?
+    {
+        changes.deleted_pod = delete_pod(calls, cluster, &observed.objects, plan).await?;
     }
-    applier.apply(cluster, stateful_set).await?;
-
-    changes.deleted_pod = delete_pod(calls, cluster, &observed.objects, plan).await?;
     Ok(changes)
 }
 
@@ -301,7 +301,7 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
 }
 
 /// Deletes the Services that the spec has renamed, with their EndpointSlices, because no agent updates them
-/// any more.
+/// any more. Deletes the server of a volume repository that the spec has dropped; its claim stays.
 async fn delete_renamed_services(
     calls: &Calls,
     cluster: &ValidatedCluster,
@@ -314,6 +314,12 @@ async fn delete_renamed_services(
     for service in calls.list::<Service>(&cluster.namespace, &selector).await? {
         let name = service.metadata.name.clone().unwrap_or_default();
         if !wanted.contains(&name) && ours(&service.metadata) {
+            if name == names::repository(&cluster.name)
+                && let Some(server) = calls.get::<StatefulSet>(&cluster.namespace, &name).await?
+                && ours(&server.metadata)
+            {
+                calls.delete(&server, Deletion::SAME).await?;
+            }
             calls.delete(&service, Deletion::SAME).await?;
         }
     }
@@ -343,36 +349,4 @@ async fn create_new_record(calls: &Calls, cluster: &ValidatedCluster) -> Result<
         Ok(Created::Existed(_)) => Err(ApplyError::RecordAppeared),
         Err(source) => Err(ApplyError::Record { source }),
     }
-}
-
-/// Requests the size of the spec for a claim. The API server refuses that if the storage class does not allow
-/// growth.
-async fn grow_claim(
-    calls: &Calls,
-    cluster: &ValidatedCluster,
-    claim: &PersistentVolumeClaim,
-) -> Result<(), CallError> {
-    let size: Quantity = cluster.spec.storage.size.to_quantity();
-    let patch = serde_json::json!({
-        "metadata": {"uid": claim.metadata.uid},
-        "spec": {"resources": {"requests": {"storage": size}}},
-    });
-    let api = kube::Api::<PersistentVolumeClaim>::namespaced(calls.client().clone(), &cluster.namespace);
-    let params = PatchParams {
-        field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-        ..PatchParams::default()
-    };
-    let name = claim.metadata.name.clone().unwrap_or_default();
-    bounded("grow claim", calls.bound(), api.patch(&name, &params, &Patch::Merge(&patch))).await.map(drop)
-}
-
-/// Whether the claim templates of two `StatefulSet`s differ. Only a new StatefulSet can change its claim
-/// template (K13).
-fn claim_template_differs(existing: &StatefulSet, wanted: &StatefulSet) -> bool {
-    let claim = |set: &StatefulSet| {
-        let claim = set.spec.as_ref()?.volume_claim_templates.as_ref()?.first()?.spec.clone()?;
-        let size = claim.resources?.requests?.get("storage")?.0.parse::<api::Size>().ok()?;
-        Some((size, claim.storage_class_name))
-    };
-    claim(existing).zip(claim(wanted)).is_some_and(|(existing, wanted)| existing != wanted)
 }

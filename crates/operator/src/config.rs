@@ -46,7 +46,7 @@ pub struct RunArgs {
     #[arg(long = "pod-label", env = "MATRIARCH_POD_LABELS", value_delimiter = ',')]
     pub pod_labels: Vec<Label>,
     /// Address of `/healthz`, `/readyz` and `/metrics`.
-    #[arg(long, env = "MATRIARCH_HTTP", default_value = "0.0.0.0:8080")]
+    #[arg(long, env = "MATRIARCH_HTTP", default_value = "[::]:8080")]
     pub http: SocketAddr,
     /// Clusters that are worked on at the same time.
     #[arg(long, env = "MATRIARCH_CONCURRENCY", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -55,9 +55,28 @@ pub struct RunArgs {
     /// else the pod security standard `baseline` forbids.
     #[arg(long, env = "MATRIARCH_ALLOW_HOST_ACCESS")]
     pub allow_host_access: bool,
+    #[command(flatten)]
+    pub platform: Platform,
+}
+
+/// What differs from one Kubernetes cluster to another.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Platform {
     /// A Secret with which members pull images, in their own namespace; repeat for several.
     #[arg(long = "image-pull-secret", env = "MATRIARCH_IMAGE_PULL_SECRETS", value_delimiter = ',')]
     pub image_pull_secrets: Vec<String>,
+    /// The DNS domain of Services, for the names in certificates; taken from /etc/resolv.conf when left out.
+    #[arg(long, env = "MATRIARCH_CLUSTER_DOMAIN")]
+    pub cluster_domain: Option<String>,
+    /// Let the platform assign the users of new clusters, and give members the right that it demands for EndpointSlices.
+    #[arg(long, env = "MATRIARCH_OPENSHIFT")]
+    pub openshift: bool,
+}
+
+/// The cluster domain in the `resolv.conf` of a pod, whose search list has `svc.<domain>` in second place.
+pub fn find_cluster_domain(resolv_conf: &str) -> Option<String> {
+    let search = resolv_conf.lines().find_map(|line| line.strip_prefix("search"))?;
+    Some(search.split_whitespace().nth(1)?.strip_prefix("svc.")?.trim_end_matches('.').to_owned())
 }
 
 /// `key=value`.
@@ -124,8 +143,7 @@ pub struct Defaults {
     pub agent_image: String,
     /// Whether pod templates may reach the node.
     pub allow_host_access: bool,
-    /// Secrets with which members pull images.
-    pub image_pull_secrets: Vec<String>,
+    pub platform: Platform,
 }
 
 /// The flags contradict each other.
@@ -159,7 +177,7 @@ impl Defaults {
             let known = images.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(ConfigError::NoImage { major, known });
         }
-        Ok(Self { images, major, agent_image, allow_host_access: false, image_pull_secrets: Vec::new() })
+        Ok(Self { images, major, agent_image, allow_host_access: false, platform: Platform::default() })
     }
 }
 

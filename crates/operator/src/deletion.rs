@@ -14,22 +14,8 @@ use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{PersistentVolumeClaim, Pod, Secret},
 };
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use kubernetes::{CallError, Calls, FieldManager, bounded, delete::Deletion};
-
-/// Adds the finalizer. False when the cluster has it already.
-pub async fn add_finalizer(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
-    if cluster.finalizers().iter().any(|there| there == FINALIZER) {
-        return Ok(false);
-    }
-    let mut finalizers = cluster.finalizers().to_vec();
-    finalizers.push(FINALIZER.to_owned());
-    set_finalizers(calls, cluster, finalizers).await?;
-    Ok(true)
-}
+use kube::ResourceExt as _;
+use kubernetes::{CallError, Calls, delete::Deletion};
 
 /// Takes the next step of a deletion. True when the cluster is deleted and the finalizer removed.
 pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
@@ -52,8 +38,7 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     if cluster.spec.deletion_policy == DeletionPolicy::Delete {
         delete_retained_objects(calls, &namespace, &name).await?;
     }
-    let others = cluster.finalizers().iter().filter(|there| *there != FINALIZER).cloned().collect();
-    set_finalizers(calls, cluster, others).await?;
+    calls.set_finalizer::<PostgresCluster>(&cluster.metadata, FINALIZER, false).await?;
     tracing::info!(namespace, cluster = name, policy = ?cluster.spec.deletion_policy, "cluster deleted");
     Ok(true)
 }
@@ -89,26 +74,4 @@ fn owned_by(
     cluster: &PostgresCluster,
 ) -> bool {
     owners.iter().any(|owner| Some(&owner.uid) == cluster.metadata.uid.as_ref())
-}
-
-/// Writes the finalizers. The resourceVersion is a precondition, so that finalizers that others add at the
-/// same time are not lost.
-async fn set_finalizers(
-    calls: &Calls,
-    cluster: &PostgresCluster,
-    finalizers: Vec<String>,
-) -> Result<(), CallError> {
-    let patch = serde_json::json!({"metadata": {
-        "uid": cluster.metadata.uid,
-        "resourceVersion": cluster.metadata.resource_version,
-        "finalizers": finalizers,
-    }});
-    let namespace = cluster.namespace().unwrap_or_default();
-    let api = Api::<PostgresCluster>::namespaced(calls.client().clone(), &namespace);
-    let params = PatchParams {
-        field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-        ..PatchParams::default()
-    };
-    let (name, patch) = (cluster.name_any(), Patch::Merge(&patch));
-    bounded("set finalizers", calls.bound(), api.patch_metadata(&name, &params, &patch)).await.map(drop)
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
-    PostgresCluster,
+    PostgresCluster, PostgresClusterSpec,
     names::{self, DEFAULT_POOL, labels},
 };
 use jiff::{SignedDuration, Timestamp};
@@ -20,7 +20,7 @@ use kubernetes::{
     CallError, Calls,
     endpoint_slices::SliceState,
     nodes::{NodeLookup, VolumeHost},
-    record::RecordStore,
+    record::{RecordRead, RecordStore},
 };
 
 pub mod choices;
@@ -81,7 +81,7 @@ pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<boo
 /// Reads the objects of a cluster. It fails when any request fails, since no decision may rest on half of the
 /// objects.
 pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<ObservedObjects, CallError> {
-    let template = cluster.spec.pod_template.as_ref();
+    let spec = &cluster.spec;
     let (namespace, cluster) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let (namespace, cluster) = (namespace.as_str(), cluster.as_str());
     let of_cluster = format!("{}={cluster}", labels::CLUSTER);
@@ -98,7 +98,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         calls.get::<ConfigMap>(namespace, &templates),
     )?;
     let settings = match &templates {
-        Some(map) if Choices::from_config_map(map).is_some() => None,
+        Some(map) if Choices::from_config_map(map).is_some() && spec.instances > 0 => None,
         _ => calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?,
     };
     let (authority, server, peer, client, superuser, app) = tokio::try_join!(
@@ -116,8 +116,15 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     let hosts = read_hosts(calls, &pods, &claims).await;
     let nodes = read_nodes(calls, &pods).await;
     let warnings = read_warnings(calls, namespace, &pods, stateful_set.as_ref()).await;
-    let references = references::read_versions(calls, namespace, template).await?;
+    let references = references::read_versions(calls, namespace, spec.pod_template.as_ref()).await?;
+    let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase != ha::Phase::Uninitialised);
+    let restore_source = match spec.bootstrap.restore.as_ref().and_then(|restore| restore.cluster.as_ref()) {
+        Some(source) if !has_data => calls.get(namespace, source).await?.map(Box::new),
+        _ => None,
+    };
     Ok(ObservedObjects {
+        named_secrets: read_named_secrets(calls, namespace, cluster, spec).await?,
+        restore_source,
         nodes,
         hosts,
         warnings,
@@ -134,6 +141,24 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         slice_names: slices.iter().map(|slice| slice.metadata.name.clone().unwrap_or_default()).collect(),
         slices: slices.into_iter().map(SliceState::of).collect(),
     })
+}
+
+async fn read_named_secrets(
+    calls: &Calls,
+    namespace: &str,
+    cluster: &str,
+    spec: &PostgresClusterSpec,
+) -> Result<BTreeMap<String, Secret>, CallError> {
+    let mut wanted = Vec::new();
+    if let Some(tls) = &spec.tls {
+        wanted.extend(tls.ca_secret.iter().chain([&tls.secret]).map(|secret| secret.name.clone()));
+    }
+    wanted.extend(spec.backup.as_ref().and_then(api::Backup::own_volume).map(|_| names::repository(cluster)));
+    let mut found = BTreeMap::new();
+    for name in wanted {
+        found.extend(calls.get(namespace, &name).await?.map(|secret| (name, secret)));
+    }
+    Ok(found)
 }
 
 /// Finds the only host that can use a volume. It reads this for unscheduled pods alone, so that a cluster at
@@ -217,7 +242,7 @@ async fn read_warnings_about(
 
 /// The pods that a StatefulSet should have and that do not exist.
 fn missing_pods(stateful_set: &StatefulSet, pods: &[Pod]) -> Vec<String> {
-    let replicas = stateful_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or_default();
+    let replicas = stateful_set.spec.replicas.unwrap_or_default();
     let wanted = (0..u32::try_from(replicas).unwrap_or_default())
         .map(|ordinal| names::pod(&stateful_set.name_any(), ordinal));
     wanted.filter(|name| !pods.iter().any(|pod| pod.name_any() == *name)).collect()

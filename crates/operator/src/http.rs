@@ -34,7 +34,7 @@ pub async fn serve(address: SocketAddr, state: HttpState) -> std::io::Result<Inf
         .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
         .with_state(state);
-    let listener = tokio::net::TcpListener::bind(address).await?;
+    let listener = listener::bind(address)?;
     Ok(listener::http::serve(listener, router, CONNECTIONS).await)
 }
 

@@ -24,6 +24,7 @@ pub mod host_access;
 pub mod http;
 pub mod lost_record;
 pub mod metrics;
+pub mod namespace_deletion;
 pub mod process;
 pub mod program;
 pub mod reconcile;

@@ -95,7 +95,8 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         address.map(|address| (MemberName(pod.name), address))
     };
     let identity = observed.data_identity().or_else(|| cluster.uid()).unwrap_or_default();
-    let wanted = |ordinal| i64::from(ordinal) < i64::from(cluster.spec.instances);
+    let wanted =
+        |ordinal| cluster.spec.instances == 0 || i64::from(ordinal) < i64::from(cluster.spec.instances);
     let is_member = |member: &MemberName| names::ordinal(&name, &member.0).is_some_and(wanted);
     let (members, former) = claims.filter_map(member).partition(is_member);
     Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })

@@ -19,6 +19,7 @@ use kubernetes::{
     client::{Clients, Origin},
     events::EventRecorder,
 };
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -26,10 +27,11 @@ use crate::{
     backoff::Backoff,
     backups::{self, BackupsContext},
     build::network_policy::OperatorPods,
-    config::{Defaults, Label, RunArgs},
+    config::{Defaults, Label, RunArgs, find_cluster_domain},
     databases::{self, DatabasesContext},
     http,
     metrics::Metrics,
+    namespace_deletion,
     reconcile::{Context, ElectionPauses, handle_error, reconcile},
     watches,
 };
@@ -48,21 +50,16 @@ use leadership::Leadership;
 /// # Errors
 /// The operator could not start, or lost the leadership.
 pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
+    let defaults = read_defaults(&args)?;
     let RunArgs {
         watch_namespaces,
-        agent_image,
-        default_images,
-        default_major,
         leader_election_namespace,
         identity,
         pod_labels,
         http: address,
         concurrency,
-        allow_host_access,
-        image_pull_secrets,
+        ..
     } = args;
-    let defaults = Defaults::new(&default_images, default_major, agent_image).context("flags")?;
-    let defaults = Defaults { allow_host_access, image_pull_secrets, ..defaults };
     let metrics = Metrics::default();
     let clients = Clients::build(Origin::Infer, REQUEST_BOUND).await.context("client for the API server")?;
     let clients = clients.with_observer(Origin::Infer, REQUEST_BOUND, Arc::new(metrics.clone()));
@@ -104,53 +101,65 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         metrics: metrics.clone(),
         backoff: Backoff::default(),
         election_pauses: ElectionPauses::default(),
+        turns: Semaphore::new(concurrency.into()),
     });
     let scopes = watched_scopes(watch_namespaces);
     tracing::info!(?scopes, "working");
     let stop = CancellationToken::new();
+    let stopped = || stop.clone().cancelled_owned();
     let databases = join_all(scopes.iter().cloned().map(|scope| {
-        let stopped = stop.clone();
-        let stopped = async move { stopped.cancelled().await };
-        databases::run_controller(clients.watches.clone(), scope, databases_context.clone(), stopped)
+        databases::run_controller(clients.watches.clone(), scope, databases_context.clone(), stopped())
     }));
     let backups = join_all(scopes.iter().cloned().map(|scope| {
-        let stopped = stop.clone();
-        let stopped = async move { stopped.cancelled().await };
-        backups::run_controller(clients.watches.clone(), scope, backups_context.clone(), stopped)
+        backups::run_controller(clients.watches.clone(), scope, backups_context.clone(), stopped())
     }));
-    let controllers = join_all(scopes.into_iter().map(|scope| {
-        let controller = watches::build_controller(&clients.watches, scope.as_deref(), concurrency);
-        let stopped = stop.clone();
-        controller
-            .graceful_shutdown_on(async move { stopped.cancelled().await })
+    let controllers = join_all(scopes.iter().map(|scope| {
+        watches::build_controller(&clients.watches, scope.as_deref())
+            .graceful_shutdown_on(stopped())
             .run(reconcile, handle_error, context.clone())
             .for_each(|result| async move { log_failed_watch(result) })
     }));
+    for scope in &scopes {
+        tokio::spawn(namespace_deletion::run(
+            context.calls().clone(),
+            clients.watches.clone(),
+            scope.clone(),
+        ));
+    }
     tokio::pin!(databases, backups, controllers);
     tokio::select! {
-        _ = &mut controllers => Err(anyhow::anyhow!("the controllers ended")),
-        _ = &mut databases => Err(anyhow::anyhow!("the controllers of roles and databases ended")),
-        _ = &mut backups => Err(anyhow::anyhow!("the controllers of backups ended")),
-        ended = &mut server => match ended.context("http task")?.context("serve http")? {},
-        () = leadership.wait_until_lost() => Err(anyhow::anyhow!("the leadership was lost")),
-        signal = &mut signal => {
-            tracing::info!(signal, "stopping");
-            stop.cancel();
-            // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
-            // would repeat each other's writes.
-            let last_reconciliations = tokio::time::timeout(SHUTDOWN_BOUND, async {
-                tokio::select! {
-                    _ = controllers => {}
-                    () = leadership.wait_until_lost() => {}
+            _ = &mut controllers => Err(anyhow::anyhow!("the controllers ended")),
+            _ = &mut databases => Err(anyhow::anyhow!("the controllers of roles and databases ended")),
+            _ = &mut backups => Err(anyhow::anyhow!("the controllers of backups ended")),
+            ended = &mut server => match ended.context("http task")?.context("serve http")? {},
+            () = leadership.wait_until_lost() => Err(anyhow::anyhow!("the leadership was lost")),
+            signal = &mut signal => {
+                tracing::info!(signal, "stopping");
+                stop.cancel();
+    context.turns.close();
+                // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
+                // would repeat each other's writes.
+                let last_reconciliations = tokio::time::timeout(SHUTDOWN_BOUND, async {
+                    tokio::select! {
+                        _ = controllers => {}
+                        () = leadership.wait_until_lost() => {}
+                    }
+                });
+                if last_reconciliations.await.is_err() {
+                    tracing::warn!("reconciliations did not end in time");
                 }
-            });
-            if last_reconciliations.await.is_err() {
-                tracing::warn!("reconciliations did not end in time");
+                leadership.release().await;
+                Ok(())
             }
-            leadership.release().await;
-            Ok(())
         }
-    }
+}
+
+fn read_defaults(args: &RunArgs) -> anyhow::Result<Defaults> {
+    let mut platform = args.platform.clone();
+    let own_domain = || find_cluster_domain(&std::fs::read_to_string("/etc/resolv.conf").ok()?);
+    platform.cluster_domain = platform.cluster_domain.or_else(own_domain);
+    let defaults = Defaults::new(&args.default_images, args.default_major, args.agent_image.clone());
+    Ok(Defaults { allow_host_access: args.allow_host_access, platform, ..defaults.context("flags")? })
 }
 
 /// The pods of this operator, which members allow to connect.

@@ -6,6 +6,7 @@
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use api::{PostgresCluster, conditions::reasons};
+use futures::TryFutureExt as _;
 use kube::{ResourceExt as _, core::DeserializeGuard, runtime::controller::Action};
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
     dereference::dereference,
     lost_record,
-    status::{StatusInputs, report_status},
+    status::{StatusInputs, report_queued, report_status},
     validate::validate,
 };
 
@@ -32,9 +33,9 @@ const BOUND: Duration = Duration::from_secs(120);
 /// Time to the next reconciliation while changes are in progress that may cause no watch event, such as the
 /// age of a pod.
 const SOON: Duration = Duration::from_secs(5);
-/// Time to the next reconciliation after Kubernetes has refused an object or a change was taken back. A changed
-/// policy, or a ConfigMap that the pod template names, causes no watch event.
-const AFTER_REFUSAL: Duration = Duration::from_secs(60);
+/// Time to the next reconciliation while the cluster depends on objects that the operator does not watch: a policy that
+/// has refused an object, what the template of a halted roll-out names, or the user's certificate.
+const UNWATCHED: Duration = Duration::from_secs(60);
 /// Time to the next reconciliation of a settled cluster. It renews certificates and corrects changes that no
 /// watch has reported.
 const AT_REST: Duration = Duration::from_secs(600);
@@ -79,9 +80,11 @@ fn schedule_next(results: &StatusInputs<'_>, applied: Applied) -> Result<Action,
         || !results.observed.facts.missing_members().is_empty();
     let is_refused_by_kubernetes =
         results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED);
-    let pause = match (is_changing, is_refused_by_kubernetes || results.halted.is_some()) {
+    let names_certificate = results.observed.cluster.spec.tls.is_some();
+    let pause = match (is_changing, is_refused_by_kubernetes || results.halted.is_some() || names_certificate)
+    {
         (true, _) => SOON,
-        (false, true) => AFTER_REFUSAL,
+        (false, true) => UNWATCHED,
         (false, false) => AT_REST,
     };
     let update_begins = results.image.postponed.as_ref().and_then(|image| image.postponement.begins);
@@ -103,8 +106,14 @@ pub async fn reconcile(
     }
     // Read the object again, because the cache may be old: an older spec would undo what was done for a newer one.
     let (namespace, name) = (cached.namespace().unwrap_or_default(), cached.name_any());
-    let latest = context.calls().get::<PostgresCluster>(&namespace, &name).await;
-    let Some(cluster) = latest.map_err(Error::Dereference)? else { return Ok(Action::await_change()) };
+    let read = || context.calls().get::<PostgresCluster>(&namespace, &name).map_err(Error::Dereference);
+    if cached.status.is_none()
+        && let Some(new) = read().await?.filter(|latest| latest.status.is_none())
+    {
+        Box::pin(report_queued(context.calls(), &new)).await.map_err(Error::Status)?;
+    }
+    let Ok(_turn) = context.turns.acquire().await else { return Ok(Action::await_change()) };
+    let Some(cluster) = read().await? else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_cluster(&cluster, &context));
     let action = tokio::time::timeout(BOUND, reconciliation).await.map_err(|_| Error::Timeout(BOUND))??;
     context.backoff.reset(&cluster.uid().unwrap_or_default());

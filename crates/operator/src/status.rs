@@ -4,9 +4,19 @@
 //! counts, electorates, pinned choices and conditions. The leading agent writes `master`, `epoch`,
 //! `timeline`, `members` and `lastFailover` (K19).
 
-use api::{Phase, PostgresClusterStatus, names, names::DEFAULT_POOL};
+use api::{
+    Phase, PostgresCluster, PostgresClusterStatus,
+    conditions::{reasons, types},
+    names,
+    names::DEFAULT_POOL,
+};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
-use kubernetes::{CallError, Calls, FieldManager, conditions::merge, events::EventRecorder};
+use kubernetes::{
+    CallError, Calls, FieldManager,
+    conditions::{Wanted, merge},
+    events::EventRecorder,
+};
 
 use crate::{apply::Applied, build::plan::actions::Progress, dereference::ObservedCluster};
 
@@ -33,6 +43,19 @@ pub async fn report_status(
     }
     events::send_events(events, cluster, &status, applied).await;
     Ok(())
+}
+
+/// Tells the user that the operator has seen a new cluster. When many are created at once, their first reconciliations
+/// wait for each other.
+pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
+    let message = "the operator is about to check the spec and create the cluster's objects";
+    let ready = Wanted::new(types::READY, false, reasons::INITIALISING, message);
+    let status = PostgresClusterStatus {
+        phase: Some(Phase::Initialising),
+        conditions: merge(&[], vec![ready], cluster.metadata.generation, Timestamp::now()),
+        ..PostgresClusterStatus::default()
+    };
+    calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await.map(drop)
 }
 
 /// Computes the operator's part of the status.
@@ -90,6 +113,12 @@ pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &PostgresCluster
 
 fn phase(inputs: &StatusInputs<'_>) -> Phase {
     let ObservedCluster { objects, facts, .. } = inputs.observed;
+    if inputs.is_stopped() {
+        return Phase::Stopped;
+    }
+    if facts.instances == 0 {
+        return Phase::Updating;
+    }
     let Some(record) = objects.known_record() else {
         return if objects.is_new_cluster() { Phase::Initialising } else { Phase::NoMaster };
     };

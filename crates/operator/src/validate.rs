@@ -28,6 +28,7 @@ pub mod memory;
 mod pod_template;
 pub mod refusal;
 pub mod release;
+mod restore_source;
 
 use choices::EarlierChoices;
 use cluster::{ValidatedCluster, owner_reference, read_service, write_service};
@@ -77,8 +78,8 @@ fn validate_or_keep_template(
     earlier: &EarlierChoices,
 ) -> Result<ValidatedCluster, Refusal> {
     let identity = observed.objects.data_identity();
-    let validate =
-        |defaults: &Defaults| validate_spec(&observed.cluster, identity.as_deref(), defaults, earlier);
+    let resolved = restore_source::resolve(observed)?;
+    let validate = |defaults: &Defaults| validate_spec(&resolved, identity.as_deref(), defaults, earlier);
     match validate(defaults) {
         Err(refusal @ Refusal::HostAccess { .. })
             if observed.objects.template_memory().last_good.is_some() =>
@@ -134,7 +135,7 @@ pub fn validate_spec(
         promote,
         rotate_ca: cluster.annotations().get(labels::ROTATE_CA).cloned(),
         rotate_ca_without: parse_rotate_ca_without(cluster),
-        image_pull_secrets: defaults.image_pull_secrets.clone(),
+        platform: defaults.platform.clone(),
         spec: spec.clone(),
         name,
         namespace,

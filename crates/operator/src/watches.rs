@@ -26,21 +26,20 @@ use k8s_openapi::api::{
 use kube::{
     Api, Client, Resource, ResourceExt as _,
     core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta},
-    runtime::{Controller, controller, reflector::ObjectRef, watcher},
+    runtime::{Controller, reflector::ObjectRef, watcher},
 };
 
 /// The guard keeps a PostgresCluster that cannot be parsed from stopping the others.
 pub type Root = DeserializeGuard<PostgresCluster>;
 
 /// Builds the controller for one namespace, or for all.
-pub fn build_controller(client: &Client, namespace: Option<&str>, concurrency: u16) -> Controller<Root> {
+pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<Root> {
     let config = watcher::Config::default();
     let owned = watcher::Config::default().labels(labels::CLUSTER);
     let root = scoped::<Root>(client, namespace);
     let seen = Mutex::<HashMap<String, (u64, u64)>>::default();
     let watch = Watches { client, namespace, config: owned };
-    let root =
-        Controller::new(root, config).with_config(controller::Config::default().concurrency(concurrency));
+    let root = Controller::new(root, config);
     let root = watch.add::<StatefulSet>(root);
     let root = watch.add::<Pod>(root);
     let root = watch.add::<Service>(root);

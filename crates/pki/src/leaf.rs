@@ -74,10 +74,7 @@ impl Leaf {
         };
         let mut params = CertificateParams::new(names)
             .map_err(|source| AuthorityError::Name { name: subject.clone(), source })?;
-        // X.520 limits a common name to 64 characters, and some verifiers refuse longer ones. The full names are in the
-        // alternative names.
-        let end = subject.char_indices().nth(64).map_or(subject.len(), |(index, _)| index);
-        params.distinguished_name = common_name(subject.get(..end).unwrap_or(subject));
+        params.distinguished_name = common_name(shorten_common_name(subject));
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -86,6 +83,11 @@ impl Leaf {
         (params.not_before, params.not_after) = validity::offsets(now, lifetime);
         Ok(params)
     }
+}
+
+/// The common name as a certificate has it. X.520 allows 64 characters, and some verifiers refuse more.
+pub fn shorten_common_name(name: &str) -> &str {
+    name.char_indices().nth(64).and_then(|(end, _)| name.get(..end)).unwrap_or(name)
 }
 
 /// A certificate with its private key.

@@ -11,6 +11,7 @@
 mod acknowledgement;
 mod authority;
 mod bundle;
+mod foreign;
 mod leaf;
 pub mod names;
 mod rotation;
@@ -20,7 +21,8 @@ mod validity;
 pub use acknowledgement::acknowledgement_digest;
 pub use authority::{AUTHORITY_LIFETIME, Authority, AuthorityError};
 pub use bundle::{Bundle, BundleError, Fingerprint};
-pub use leaf::{IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE};
+pub use foreign::{ForeignCertificateError, verify_foreign_certificate};
+pub use leaf::{IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, shorten_common_name};
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
 pub use tls::{
     TlsError, client_config, is_peer, keys_match, peer_client_config, peer_server_config, server_config,

@@ -16,6 +16,14 @@ pub fn server_names(cluster: &str, namespace: &str, services: &[&str]) -> Vec<St
     names
 }
 
+/// Adds the fully qualified names in this cluster domain, unless they are there already.
+pub fn add_domain(names: &mut Vec<String>, domain: &str) {
+    let in_domain =
+        names.iter().filter_map(|name| Some(format!("{}.svc.{domain}", name.strip_suffix(".svc")?)));
+    let missing: Vec<String> = in_domain.filter(|name| !names.contains(name)).collect();
+    names.extend(missing);
+}
+
 /// The names of a peer certificate: the pods under the headless Service.
 pub fn peer_names(cluster: &str, namespace: &str) -> Vec<String> {
     let mut names = Vec::new();

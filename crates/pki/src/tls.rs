@@ -122,11 +122,11 @@ pub fn is_peer(certificate: &CertificateDer<'_>) -> bool {
     usage.value.other.iter().any(|oid| oid.iter().is_some_and(|arcs| arcs.eq(PEER_USAGE)))
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(bundle: &Bundle) -> Result<Arc<RootCertStore>, TlsError> {
+pub(crate) fn roots(bundle: &Bundle) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in bundle.certificates() {
         roots.add(authority.clone()).map_err(TlsError::Trust)?;
@@ -134,7 +134,7 @@ fn roots(bundle: &Bundle) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
-fn identity(
+pub(crate) fn identity(
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {

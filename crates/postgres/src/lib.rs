@@ -18,6 +18,7 @@
 
 #![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
 
+pub mod amcheck;
 pub mod archiver;
 pub mod binaries;
 pub mod checkpoint;

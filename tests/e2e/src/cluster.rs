@@ -113,9 +113,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Deletes the resource, and waits until it is gone, so that its name can be used again.
+    pub(crate) async fn delete_and_wait(&self, world: &World) -> Result<()> {
+        self.delete(world).await?;
+        let is_gone = async || {
+            let seen = self.look(world).await?;
+            wait::when(seen.members.is_empty() && seen.cluster.is_none(), || seen.to_string())
+        };
+        wait::until("the cluster and its pods are gone", HEAL, is_gone).await.map(drop)
+    }
+
     /// Reads what names a primary now.
     pub(crate) async fn look(&self, world: &World) -> Result<Snapshot> {
-        Snapshot::read(world, &self.namespace, &self.name).await
+        Box::pin(Snapshot::read(world, &self.namespace, &self.name)).await
     }
 
     /// Waits until all members are there and everything names the same primary.

@@ -42,7 +42,6 @@ pub(crate) async fn wait_for_one_primary(
         }
         Ok(Ok(seen))
     };
-    // On the heap, since many scenarios hold this future within their own.
-    let (seen, _) = Box::pin(wait::until("one primary, and everything agrees", bound, look)).await?;
+    let (seen, _) = wait::until("one primary, and everything agrees", bound, look).await?;
     Ok(seen)
 }

@@ -15,6 +15,7 @@ mod object_history;
 mod runner;
 mod scenarios;
 mod snapshot;
+mod steps;
 mod wait;
 mod world;
 

@@ -250,7 +250,7 @@ fn pod_change(pod: &Pod, gone: bool) -> Result<Change> {
 #[expect(clippy::unnecessary_wraps, reason = "as the others")]
 fn slice_change(slice: &EndpointSlice, gone: bool) -> Result<Change> {
     let mut endpoints = Vec::new();
-    for endpoint in slice.endpoints.iter().filter(|_| !gone) {
+    for endpoint in slice.endpoints.iter().flatten().filter(|_| !gone) {
         let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
         endpoints.extend(endpoint.addresses.iter().map(|address| (address.clone(), uid.clone())));
     }

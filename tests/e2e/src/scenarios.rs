@@ -1,5 +1,6 @@
 //! All scenarios, the basic ones first, since later ones rely on what they show.
 
+mod addresses;
 pub(crate) mod backup;
 mod basics;
 mod blackout;
@@ -18,6 +19,7 @@ mod input;
 mod lifecycle;
 mod migration;
 mod modes;
+mod namespaces;
 mod objects;
 mod outdated;
 mod parameters;
@@ -28,6 +30,7 @@ mod replay;
 mod retain;
 mod rights;
 mod rollout;
+mod upgrade;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
@@ -99,7 +102,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| record::restored_by_hand(world)),
     scenario!("rights", "what a member's token must not do", rig: false, |world| rights::member_token(world)),
     scenario!("scaling", "instances 3, 4, 2, 3 under load", rig: false, |world| lifecycle::scaling(world)),
-    scenario!("operator-upgraded", "a new operator restarts no PostgreSQL", rig: true,
+    scenario!("operator-replaced", "a new operator restarts no PostgreSQL", rig: true,
         |world| control::operator_upgraded(world)),
     scenario!("bad-input", "manifests that are refused, each with its message", rig: false,
         |world| input::refused(world)),
@@ -131,6 +134,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| lifecycle::single(world)),
     scenario!(long "retain", "deleted and made again with Retain while the third member leads", rig: false,
         |world| retain::adopted(world)),
+    scenario!("stop-and-start", "scaled to 0 under load, and started with one member and with three", rig: true,
+        |world| lifecycle::stop_and_start(world, "continue")),
+    scenario!(long "stop-with-block", "the same with whenShort: block", rig: true,
+        |world| lifecycle::stop_and_start(world, "block")),
+    scenario!(long "kubectl", "kubectl diff shows no drift, and kubectl rollout restart replaces the members", rig: true,
+        |world| lifecycle::use_kubectl(world)),
+    scenario!(long "addresses", "both Services at each address, by their full names, through a failover", rig: false,
+        |world| addresses::reach_services(world)),
+    scenario!(long "own-certificate", "a certificate of another authority: added, renewed, removed", rig: false,
+        |world| addresses::use_foreign_certificate(world)),
+    scenario!(long "namespace-deleted", "a namespace with a cluster goes, also under a namespaced operator", rig: true,
+        |world| namespaces::delete_with_cluster(world)),
+    scenario!(long "forty-clusters", "40 clusters at once: how soon each has a status", rig: false,
+        |world| namespaces::create_many(world)),
+    scenario!(long "upgrade", "from an earlier revision and back, under load", rig: true,
+        |world| upgrade::upgrade_and_downgrade(world)),
+    scenario!(long "vacuum", "with hot_standby_feedback, VACUUM removes rows after a switchover", rig: false,
+        |world| outdated::vacuum_after_switchover(world)),
     scenario!("databases", "a role and a database as resources: made, written to, dropped", rig: false,
         |world| databases::from_resources(world)),
     scenario!(long "examples", "every example becomes ready as it stands", rig: false,
@@ -173,6 +194,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::scheduled(world)),
     scenario!(long "backup-drill", "a restore drill that passes, and one that a check fails; nothing is left of either", rig: true,
         |world| backup::drills(world)),
+    scenario!(long "backup-volume", "backups on a volume: expired, restored, and kept when the cluster is deleted", rig: false,
+        |world| backup::use_volume(world)),
+    scenario!(long "backup-standby", "a backup of a standby, and members that are cloned from it", rig: true,
+        |world| backup::spare_leader(world)),
+    scenario!(long "backup-forced", "restored after the cluster was created again and promoted by force", rig: true,
+        |world| backup::continue_archive(world)),
     scenario!(long "migration", "a database of PostgreSQL 15 moves in by the commands of the manual", rig: true,
         |world| migration::from_15(world)),
     scenario!(long "elector", "the elector as a sidecar: deleted, killed, cut off, without an API server, rolled", rig: true,

@@ -78,11 +78,16 @@ impl Snapshot {
             .and_then(|lease| lease.annotations().get(labels::RECORD).cloned())
             .map(|text| serde_json::from_str(&text).context("read the record"))
             .transpose()?;
+        let members: Vec<Member> = pods.items.iter().map(Member::from).collect();
+        // With dual stack, only the pods' first family is compared here. The scenario `addresses` checks both.
+        let is_v6 = members.iter().filter_map(|member| member.ip.as_ref()).any(|ip| ip.contains(':'));
+        let family = if is_v6 { "IPv6" } else { "IPv4" };
         Ok(Self {
-            members: pods.items.iter().map(Member::from).collect(),
+            members,
             record,
-            write: route(world, namespace, &write.unwrap_or_else(|| names::write_service(name))).await?,
-            read: route(world, namespace, &read.unwrap_or_else(|| names::read_service(name))).await?,
+            write: route(world, namespace, &write.unwrap_or_else(|| names::write_service(name)), family)
+                .await?,
+            read: route(world, namespace, &read.unwrap_or_else(|| names::read_service(name)), family).await?,
             cluster,
         })
     }
@@ -266,15 +271,15 @@ impl From<&Pod> for Member {
     }
 }
 
-async fn route(world: &World, namespace: &str, service: &str) -> Result<Route> {
+async fn route(world: &World, namespace: &str, service: &str, family: &str) -> Result<Route> {
     let slices: Api<EndpointSlice> = world.api(namespace);
     let selector = format!("{}={service}", labels::SLICE_SERVICE);
     let slices = slices.list(&ListParams::default().labels(&selector)).await?;
     let mut route = Route::default();
-    for slice in slices {
+    for slice in slices.into_iter().filter(|slice| slice.address_type == family) {
         let epoch = slice.annotations().get(labels::SLICE_EPOCH).and_then(|text| text.parse().ok());
         route.epoch = route.epoch.max(epoch);
-        for endpoint in slice.endpoints {
+        for endpoint in slice.endpoints.into_iter().flatten() {
             let uid = endpoint.target_ref.and_then(|target| target.uid);
             route.endpoints.extend(endpoint.addresses.into_iter().map(|address| (address, uid.clone())));
         }

@@ -22,7 +22,7 @@ pub(crate) async fn until<T>(
 ) -> Result<(T, Duration)> {
     let start = Instant::now();
     loop {
-        let seen = match tokio::time::timeout(LOOK, look()).await {
+        let seen = match tokio::time::timeout(LOOK, Box::pin(look())).await {
             Ok(Ok(Ok(found))) => return Ok((found, start.elapsed())),
             Ok(Ok(Err(seen))) => seen,
             Ok(Err(error)) => format!("{error:#}"),

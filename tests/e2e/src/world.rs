@@ -273,5 +273,5 @@ fn default_kubeconfig() -> Result<PathBuf> {
         None => PathBuf::from(std::env::var_os("HOME").context("neither KUBECONFIG nor HOME is set")?)
             .join(".cache/matriarch"),
     };
-    Ok(cache.join("rig/kubeconfig"))
+    Ok(cache.join(std::env::var_os("MATRIARCH_RIG").unwrap_or_else(|| "rig".into())).join("kubeconfig"))
 }

@@ -146,6 +146,11 @@ pub(super) const OPERATOR: &[Reason] = &[
         "Policy: writes only those about its own resources.",
     ),
     reason(
+        "namespaces: get, list, watch",
+        "When a namespace is deleted, the operator ends its members and removes its finalizers, which would delay that.",
+        "",
+    ),
+    reason(
         "nodes: get, list",
         "A member whose node is gone is cloned anew elsewhere, and zones are shown.",
         "Not granted with `watchNamespaces`.",

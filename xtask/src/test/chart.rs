@@ -88,6 +88,14 @@ pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
         .collect()
 }
 
+/// What OpenShift would refuse in a rendering; empty when it is right.
+pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
+    let expected =
+        [("runAsUser", false), ("MATRIARCH_OPENSHIFT", true), ("[endpointslices/restricted]", true)];
+    let wrong = expected.into_iter().filter(|(text, is_needed)| rendered.contains(text) != *is_needed);
+    wrong.map(|(text, is_needed)| format!("{} {text}", if is_needed { "no" } else { "a fixed" })).collect()
+}
+
 /// Images in a rendering of `digest-values.yaml` that are not chosen by their digest; empty when it is right.
 pub(super) fn images_without_digest(rendered: &str) -> Vec<String> {
     let named: Vec<&str> = rendered

@@ -233,6 +233,7 @@ pub(super) fn chart() -> Result<Counts> {
                     let wrong = match what.as_str() {
                         "as it is" if chart == "matriarch-operator" => super::chart::missing_parts(&text),
                         "namespaced-values.yaml" => super::chart::cluster_wide_rights(&text),
+                        "openshift-values.yaml" => super::chart::unfit_for_openshift(&text),
                         "digest-values.yaml" => super::chart::images_without_digest(&text),
                         _ => Vec::new(),
                     };
@@ -263,8 +264,11 @@ pub(super) fn chart() -> Result<Counts> {
 
 /// The end-to-end scenarios, on a rig with this tree's images and charts; all of them end with the demonstration, which is the
 /// first thing that people type.
-pub(super) fn e2e(names: &[String], all: bool, keep: bool) -> Result<Counts> {
+pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result<Counts> {
     let mut tests = end_to_end::prepare()?;
+    if is_any_chosen(&["upgrade"], names, all) {
+        tests.env("MATRIARCH_EARLIER_TREE", images::earlier::load(from)?);
+    }
     for (image, scenarios) in RARE_IMAGES {
         if is_any_chosen(scenarios, names, all) {
             end_to_end::load_image(image)?;
@@ -314,7 +318,7 @@ fn print_failure(told: String) -> Counts {
 }
 
 /// Runs a program that is one check, and prints its output, which is the report.
-fn check_with_output(mut program: Command) -> Counts {
+pub(super) fn check_with_output(mut program: Command) -> Counts {
     match program.status() {
         Ok(status) if status.success() => Counts::passed(),
         outcome => print_failure(format!("{}: {outcome:?}", command::describe(&program))),

@@ -7,6 +7,7 @@
 pub(super) mod checkpoint_before_stop;
 mod checks;
 mod clone;
+mod clone_from_backup;
 pub(super) mod configure;
 pub(super) mod databases;
 mod first_start;

@@ -6,6 +6,7 @@ pub(super) mod duty;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::{ArchiveGap, BackupStatus, MemberSettings};
@@ -33,6 +34,8 @@ pub(crate) struct Archiving {
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_turn: tokio::sync::Mutex<()>,
+    /// Whether this agent process has tried to clone from a backup.
+    pub(super) has_cloned: AtomicBool,
     gaps: Mutex<Gaps>,
     /// The last status. It lists hundreds of backups, so it is copied only when it changes.
     status: Mutex<Arc<BackupStatus>>,
@@ -46,6 +49,7 @@ impl Archiving {
             duty: watch::Sender::default(),
             destinations: watch::Sender::default(),
             backup_turn: tokio::sync::Mutex::default(),
+            has_cloned: AtomicBool::default(),
             gaps: Mutex::default(),
             status: Mutex::default(),
         }

@@ -17,6 +17,7 @@ mod gaps;
 mod report;
 mod repository;
 mod requests;
+mod standby;
 mod wal_push;
 
 use std::sync::Arc;
@@ -28,12 +29,14 @@ use super::archive_state::destination::Destination;
 use super::archive_state::duty::Duty;
 use super::cluster_config::ClusterConfig;
 use super::context::Context;
+pub(super) use gaps::is_abandoned;
 pub(super) use repository::open;
 
 /// Answers PostgreSQL, and makes backups, for as long as the runtime lives.
 pub(super) fn start(context: &Arc<Context>) {
     if context.archiving.is_installed() {
         tokio::spawn(requests::serve(Arc::clone(context)));
+        tokio::spawn(standby::keep_serving(Arc::clone(context)));
         tokio::spawn(supervise_destinations(Arc::clone(context)));
     }
 }

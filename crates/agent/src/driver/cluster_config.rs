@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::backups::BackupRequest;
+use api::tls_keys::{ROOTS, SERVER_NAME};
 use api::{MemberSettings, names};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -56,6 +57,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) server_ready: bool,
     /// Whether certificate and key for connections to an upstream are installed.
     pub(crate) client_ready: bool,
+    /// The host name in the server certificate, if that is the user's. Members' own names are not in such a one.
+    pub(crate) foreign_server_name: Option<String>,
     /// Counts changes of the server's files: PostgreSQL is to be reloaded.
     pub(crate) tls_generation: u64,
     /// The installed certificate and bundle of each kind.
@@ -165,6 +168,9 @@ struct TlsIdentity {
     certificate: String,
     key: String,
     authority: String,
+    /// Host name and root certificates with which a server certificate of the user is verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    foreign: Option<(String, String)>,
 }
 
 impl ClusterConfigWatch {
@@ -256,11 +262,21 @@ impl ClusterConfigWatch {
     /// Where the certificate towards an upstream is read from.
     pub(crate) fn client_tls(&self) -> ClientTls {
         let directory = self.places.memory.join("client");
-        ClientTls {
-            certificate: directory.join(CERTIFICATE),
-            key: directory.join(KEY),
-            authority: directory.join(AUTHORITY),
-        }
+        let is_foreign = self.known.borrow().foreign_server_name.is_some();
+        let authority = if is_foreign {
+            self.places.memory.join("server").join(ROOTS)
+        } else {
+            directory.join(AUTHORITY)
+        };
+        ClientTls { certificate: directory.join(CERTIFICATE), key: directory.join(KEY), authority }
+    }
+
+    /// The certificate with which this member proves itself to its peers.
+    pub(crate) async fn peer_identity(&self) -> anyhow::Result<backup::Identity> {
+        let stored = tokio::fs::read(self.places.identity_path(CertificateKind::Peer)).await;
+        let TlsIdentity { certificate, key, authority, .. } =
+            serde_json::from_slice(&stored.context("reading the peer certificate")?)?;
+        Ok(backup::Identity { certificate, key: backup::Secret::new(key), authority })
     }
 
     /// Where the options are that PostgreSQL reads in place of those in its `pg_hba.conf`.
@@ -407,12 +423,13 @@ impl ClusterConfigWatch {
         }
         let directory = self.places.memory.join(kind.name());
         let mut changed = false;
-        for (file, content) in [(KEY, &new.key), (CERTIFICATE, &new.certificate), (AUTHORITY, &new.authority)]
-        {
+        let files = [(KEY, &new.key), (CERTIFICATE, &new.certificate), (AUTHORITY, &new.authority)];
+        for (file, content) in files.into_iter().chain(new.foreign.iter().map(|(_, roots)| (ROOTS, roots))) {
             changed |= write(directory.join(file), content.clone().into_bytes()).await?;
         }
         self.known.send_if_modified(|known| {
             let ready = if kind == CertificateKind::Server {
+                known.foreign_server_name = new.foreign.as_ref().map(|(name, _)| name.clone());
                 &mut known.server_ready
             } else {
                 &mut known.client_ready
@@ -510,6 +527,7 @@ fn identity(secret: &Secret) -> Option<TlsIdentity> {
         certificate: text(data, CERTIFICATE)?,
         key: text(data, KEY)?,
         authority: text(data, AUTHORITY)?,
+        foreign: text(data, SERVER_NAME).zip(text(data, ROOTS)),
     })
 }
 

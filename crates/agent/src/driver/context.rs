@@ -239,9 +239,10 @@ impl Context {
             .address
             .parse()
             .with_context(|| format!("{} has no usable address: {:?}", upstream.member, upstream.address))?;
+        let foreign_name = self.cluster_config.get().foreign_server_name;
         Ok(postgres::conninfo::Upstream {
             address,
-            server_name: self.config.host_of(&upstream.member.name),
+            server_name: foreign_name.unwrap_or_else(|| self.config.host_of(&upstream.member.name)),
             port: api::names::ports::POSTGRES,
             tls: self.cluster_config.client_tls(),
         })

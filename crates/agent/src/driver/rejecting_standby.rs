@@ -53,6 +53,7 @@ impl RejectingStandby {
         let is_rewound = context.promise.get().catching_up.is_some();
         if self.read_at.is_none_or(|at| now.since(at) >= PERIOD) {
             self.read_at = Some(now);
+            context.server_facts.update(|facts| facts.rewound_wal_end = None);
             let control = controldata::read(&context.binaries()?, &context.layout.data(), CONTROL).await?;
             if is_rewound {
                 measure_rewound_wal(context, &control, facts.run).await?;

@@ -10,18 +10,19 @@ mod leaderless_status;
 mod own_pod;
 mod readers;
 mod slice_prefetch;
+mod slice_watches;
 mod status;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::settings::ServiceSettings;
 use ha::{Boot, Decision, Epoch, Instant, MemberName, RouteAction, View};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::endpoint_slices::{IpFamily, Published, SliceState, Slices, Target};
 use kubernetes::labels::{Role, set_role};
 use kubernetes::pods::PodFacts;
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::watch::Lookup;
 use kubernetes::{Calls, FieldManager};
 use tokio::task::JoinHandle;
 
@@ -33,6 +34,7 @@ use leaderless_status::{LeaderlessStatus, ProblemsByMember};
 use own_pod::OwnPod;
 use readers::ReadersSlice;
 use slice_prefetch::SlicePrefetch;
+use slice_watches::SliceWatches;
 pub(super) use status::apply_status;
 
 /// Pause after a call that failed.
@@ -49,7 +51,7 @@ pub(crate) struct RoutePublisher {
     slices: Slices,
     watches: kube::Client,
     own_pod: OwnPod,
-    write: Option<(String, Watch<EndpointSlice>)>,
+    write: SliceWatches,
     running: Option<JoinHandle<EndedCall>>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
@@ -107,7 +109,7 @@ impl RoutePublisher {
             namespace: config.namespace.clone(),
             pod: config.pod_name.clone(),
             pod_uid: config.pod_uid.clone(),
-            address: config.pod_ip,
+            addresses: if config.pod_ips.is_empty() { vec![config.pod_ip] } else { config.pod_ips.clone() },
             node: config.node_name.clone(),
             boot,
         };
@@ -117,7 +119,7 @@ impl RoutePublisher {
             slices,
             watches,
             own_pod,
-            write: None,
+            write: SliceWatches::default(),
             running: None,
             not_before: never,
             slice_prefetch: SlicePrefetch::default(),
@@ -151,44 +153,37 @@ impl RoutePublisher {
         self.notes = others;
     }
 
-    /// Watches the slice of this Service in place of any other.
-    pub(crate) fn watch_write_slice(&mut self, service: &str) {
-        let name = kubernetes::endpoint_slices::slice_name(service, IpFamily::of(&self.own_pod.address));
-        if self.write.as_ref().is_none_or(|(watched, _)| *watched != name) {
-            let watch = Watch::named(self.watches.clone(), &self.own_pod.namespace, &name);
-            self.write = Some((name, watch));
-        }
+    /// Watches the slices of `pgwrite`, whose name and IP families may change.
+    pub(crate) fn watch_write_slices(&mut self, services: &ServiceSettings) {
+        let families = self.own_pod.families(services);
+        self.write.watch(&self.watches, &self.own_pod.namespace, &services.write, &families);
     }
 
-    /// Where `pgwrite` points, by the watch or by our own last write, whichever is known to be newer.
+    /// Where `pgwrite` points. It points here only if the slices of all IP families do.
     pub(crate) fn route(&self) -> ha::Route {
-        let Some((name, watch)) = &self.write else { return ha::Route::Unknown };
-        match watch.state().lookup(name) {
+        let routes = self.write.slices().map(|(_, slice)| match slice {
             Lookup::Unknown => ha::Route::Unknown,
             Lookup::Missing => ha::Route::Elsewhere,
             Lookup::Known(slice) => {
                 let state = SliceState::of(slice.as_ref().clone());
-                let here = state.points_only_at(&self.own_pod.pod_uid, &[self.own_pod.address])
-                    && state.boot == Some(self.own_pod.boot);
-                match state.epoch {
-                    Some(epoch) if here => ha::Route::Here { epoch },
-                    _ => ha::Route::Elsewhere,
-                }
+                let here = self.own_pod.is_only_target(&state) && state.boot == Some(self.own_pod.boot);
+                state.epoch.filter(|_| here).map_or(ha::Route::Elsewhere, |epoch| ha::Route::Here { epoch })
             }
-        }
+        });
+        let common = routes.reduce(|one, other| if one == other { one } else { ha::Route::Elsewhere });
+        common.unwrap_or(ha::Route::Unknown)
     }
 
-    /// Whether `pgwrite` points at this pod, written in whatever life of it; none before it was read.
+    /// Whether a slice of `pgwrite` points at this pod, written in whatever life of it; none before they were read.
     pub(crate) fn points_here(&self) -> Option<bool> {
-        let (name, watch) = self.write.as_ref()?;
-        match watch.state().lookup(name) {
+        let each = self.write.slices().map(|(_, slice)| match slice {
             Lookup::Unknown => None,
             Lookup::Missing => Some(false),
             Lookup::Known(slice) => {
-                let state = SliceState::of(slice.as_ref().clone());
-                Some(state.points_only_at(&self.own_pod.pod_uid, &[self.own_pod.address]))
+                Some(self.own_pod.is_only_target(&SliceState::of(slice.as_ref().clone())))
             }
-        }
+        });
+        each.reduce(|one, other| Some(one? | other?))?
     }
 
     /// Starts the most important call that is due, if none runs.
@@ -202,7 +197,7 @@ impl RoutePublisher {
         now: Instant,
     ) {
         let routes = desired::desired_routes(wanted, &self.own_pod.cluster, &self.own_pod.namespace);
-        let family = IpFamily::of(&self.own_pod.address);
+        let family = routes.families.first().copied().unwrap_or(IpFamily::V4);
         if let Some(epoch) = desired::epoch_to_publish(view) {
             self.slice_prefetch.start(epoch, &self.slices, &routes.write, family);
         }
@@ -268,13 +263,13 @@ impl RoutePublisher {
             return;
         }
         let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
-        self.readers.watch(
+        self.readers.watches.watch(
             &self.watches,
             &self.own_pod.namespace,
             &routes.read.service,
-            &self.own_pod.address,
+            &routes.families,
         );
-        if let Some(readers) = self.readers.due(epoch, readers, &self.own_pod.address, now) {
+        if let Some(readers) = self.readers.due(epoch, readers, now) {
             let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
             self.running = Some(tokio::spawn(async move {
                 let written = publish(&slices, &routes.read, &routes.families, epoch, boot, &readers).await;
@@ -422,7 +417,7 @@ async fn retract(
     for family in &routes.families {
         let Some(there) = slices.read(&routes.write, *family).await? else { continue };
         // A slice that points at another pod belongs to a successor, whatever epoch it carries.
-        if there.points_only_at(&own_pod.pod_uid, &[own_pod.address]) {
+        if own_pod.is_only_target(&there) {
             slices.retract(&routes.write, *family, there.epoch.unwrap_or(epoch), own_pod.boot).await?;
         }
     }

@@ -56,9 +56,7 @@ impl Livez {
         let now = clock::now();
         if self.listener.is_none() && now >= self.bind_at {
             self.bind_at = now.after(BIND_AGAIN);
-            let listener = TcpListener::bind(self.address)?;
-            listener.set_nonblocking(true)?;
-            self.listener = Some(listener);
+            self.listener = Some(listener::bind_std(self.address)?);
         }
         // Whoever has asked by now is answered before newer connections can take its place.
         self.connections.retain_mut(|connection| connection.read_and_answer(now));

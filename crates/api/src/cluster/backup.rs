@@ -4,12 +4,15 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use super::RestoreDrill;
-use super::backup_store::{Azure, Gcs, S3, Store};
+use super::backup_store::{Azure, Gcs, S3, Store, Volume};
+use crate::{Size, names, size::cel_at_least};
 
 /// The write-ahead log is archived at all times, and the database is backed up.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
+    validation = Rule::new("self.repositories.filter(it, has(it.volume) && has(it.volume.size)).size() <= 1")
+        .message("backup.repositories: a cluster has at most one volume; remove the others"),
     validation = Rule::new("!has(self.restoreDrill) || self.repositories.exists(it, !has(it.readOnly) || !it.readOnly)")
         .message("backup.restoreDrill: needs a repository that this cluster makes backups in, without readOnly")
 )]
@@ -27,6 +30,25 @@ pub struct Backup {
     /// Restores everything into a temporary cluster again and again, and checks it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrill>,
+
+    /// Which member reads and compresses the files of a backup: `leader`, the default, or `standby`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<BackupSource>,
+
+    /// A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new(cel_at_least("0")).message("backup.cloneFromSize: write a size such as 10Gi"))]
+    pub clone_from_size: Option<Size>,
+}
+
+/// The member whose files are backed up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupSource {
+    /// The leader.
+    Leader,
+    /// A standby that streams. If there is none, or its backup fails, the leader.
+    Standby,
 }
 
 /// Backups that repeat. One that was missed is made up for once, as soon as the cluster has a leader again.
@@ -81,6 +103,21 @@ impl Backup {
         self.written().find(|repository| name.is_none_or(|name| repository.name == name))
     }
 
+    /// The volume that the operator provides for this cluster.
+    pub fn own_volume(&self) -> Option<&Volume> {
+        self.repositories.iter().filter_map(|it| it.volume.as_ref()).find(|volume| volume.cluster.is_none())
+    }
+
+    /// Whether backups read the files of a standby.
+    pub fn prefers_standby(&self) -> bool {
+        self.from == Some(BackupSource::Standby)
+    }
+
+    /// The user's `cloneFromSize`, or the default one.
+    pub fn clone_from_size(&self) -> Size {
+        self.clone_from_size.unwrap_or(Size::from_mebibytes(10 << 10))
+    }
+
     /// The repository that restore drills read.
     pub fn drilled(&self) -> Option<&Repository> {
         self.find_written(self.restore_drill.as_ref()?.repository.as_deref())
@@ -110,8 +147,10 @@ impl Backup {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("[has(self.s3), has(self.azure), has(self.gcs)].filter(it, it).size() == 1")
-        .message("backup.repositories: each repository needs exactly one of s3, azure and gcs; write for example s3: {bucket: backups, endpoint: s3.eu-central-1.amazonaws.com, credentialsSecret: pg-s3}")
+    validation = Rule::new("!has(self.volume) || !has(self.volume.cluster) || (has(self.readOnly) && self.readOnly)")
+        .message("backup.repositories.volume.cluster: the volume of another cluster is only read; add readOnly: true"),
+    validation = Rule::new("[has(self.s3), has(self.azure), has(self.gcs), has(self.volume)].filter(it, it).size() == 1")
+        .message("backup.repositories: each repository needs exactly one of s3, azure, gcs and volume; write for example s3: {bucket: backups, endpoint: s3.eu-central-1.amazonaws.com, credentialsSecret: pg-s3}")
 )]
 pub struct Repository {
     /// The name by which the rest of the spec refers to it.
@@ -129,6 +168,10 @@ pub struct Repository {
     /// A bucket of Google Cloud Storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<Gcs>,
+
+    /// A volume in this Kubernetes, for those without an object store. Its backups are lost with its disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Volume>,
 
     /// Secret whose key `passphrase` encrypts everything before it leaves the members. When left out, the operator makes the
     /// Secret `<cluster>-backup-key` once. Keep a copy outside of this Kubernetes: without it, no backup can be read.
@@ -167,7 +210,26 @@ impl Repository {
     /// `None` for a kind of store that only a later version knows.
     pub fn store(&self) -> Option<Store<'_>> {
         let (s3, azure, gcs) = (self.s3.as_ref(), self.azure.as_ref(), self.gcs.as_ref());
-        s3.map(Store::S3).or(azure.map(Store::Azure)).or(gcs.map(Store::Gcs))
+        s3.map(Store::S3)
+            .or(azure.map(Store::Azure))
+            .or(gcs.map(Store::Gcs))
+            .or(self.volume.as_ref().map(Store::Volume))
+    }
+
+    /// This repository of the cluster `owner`, as another cluster in its namespace reads it.
+    #[must_use]
+    pub fn for_reader(&self, owner: &str) -> Self {
+        let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };
+        Self {
+            encryption_secret: self
+                .encryption_secret
+                .clone()
+                .or_else(|| Some(names::backup_key_secret(owner))),
+            volume: self.volume.as_ref().and(Some(of_owner)),
+            read_only: true,
+            retention: None,
+            ..self.clone()
+        }
     }
 
     /// The user's retention, or the default one.
@@ -182,7 +244,7 @@ mod tests {
 
     #[test]
     fn without_schedules_there_is_a_backup_every_day_at_a_time_of_the_clusters_own() {
-        let backup = |schedules| Backup { repositories: Vec::new(), schedules, restore_drill: None };
+        let backup = |schedules| Backup { schedules, ..Backup::default() };
         let uids: Vec<String> = (0..100).map(|n| format!("5f0c9a3e-8d2b-4b11-9d5e-0a3c7f1e{n:04}")).collect();
         let mut times = std::collections::BTreeSet::new();
         for uid in &uids {

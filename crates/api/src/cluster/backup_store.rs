@@ -1,7 +1,9 @@
-//! The object stores that hold repositories.
+//! The stores that hold repositories.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::{Size, names, size::cel_at_least};
 
 /// CEL for a host name with an optional port.
 const IS_HOST: &str = r"self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')";
@@ -15,21 +17,34 @@ pub enum Store<'a> {
     Azure(&'a Azure),
     /// Google Cloud Storage.
     Gcs(&'a Gcs),
+    /// A volume with a pod of its own.
+    Volume(&'a Volume),
 }
 
 impl<'a> Store<'a> {
-    /// The fields that all stores have.
-    pub fn access(self) -> &'a StoreAccess {
+    /// The fields that all object stores have.
+    pub fn access(self) -> Option<&'a StoreAccess> {
         match self {
             Self::S3(S3 { access, .. })
             | Self::Azure(Azure { access, .. })
-            | Self::Gcs(Gcs { access, .. }) => access,
+            | Self::Gcs(Gcs { access, .. }) => Some(access),
+            Self::Volume(_) => None,
+        }
+    }
+
+    /// The Secret with which members of this cluster log in to the store.
+    pub fn credentials_secret(self, cluster: &str) -> String {
+        match self {
+            Self::S3(S3 { access, .. })
+            | Self::Azure(Azure { access, .. })
+            | Self::Gcs(Gcs { access, .. }) => access.credentials_secret.clone(),
+            Self::Volume(volume) => volume.server(cluster),
         }
     }
 
     /// Host, bucket and directory. Two repositories with the same location hold the same files.
     pub fn location(self) -> String {
-        let prefix = self.access().prefix.as_deref().unwrap_or_default();
+        let prefix = self.access().and_then(|access| access.prefix.as_deref()).unwrap_or_default();
         match self {
             Self::S3(S3 { endpoint, bucket, .. }) | Self::Gcs(Gcs { endpoint, bucket, .. }) => {
                 format!("{endpoint}/{bucket}/{prefix}")
@@ -37,6 +52,7 @@ impl<'a> Store<'a> {
             Self::Azure(Azure { endpoint, account, container, .. }) => {
                 format!("{account}.{endpoint}/{container}/{prefix}")
             }
+            Self::Volume(volume) => volume.cluster.clone().unwrap_or_default(),
         }
     }
 }
@@ -136,6 +152,38 @@ pub struct Gcs {
     /// Directory and Secrets.
     #[serde(flatten)]
     pub access: StoreAccess,
+}
+
+/// A volume in this Kubernetes. Its backups are lost with its disk or with the namespace.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("has(self.size) != has(self.cluster)")
+        .message("backup.repositories.volume: write either size, such as volume: {size: 50Gi}, or cluster")
+)]
+pub struct Volume {
+    /// Size of the volume. Can grow where the storage class allows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new(cel_at_least("256Mi"))
+        .message("backup.repositories.volume.size: write a size of 256Mi or more, such as 50Gi"))]
+    pub size: Option<Size>,
+
+    /// Storage class with which the volume is created. Choose one on other disks than the members'.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class: Option<String>,
+
+    /// In place of `size`: another PostgresCluster in this namespace, whose volume is read. Needs `readOnly`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
+    pub cluster: Option<String>,
+}
+
+impl Volume {
+    /// The name of the Service and the Secret by which members of `own_cluster` reach the volume.
+    pub fn server(&self, own_cluster: &str) -> String {
+        names::repository(self.cluster.as_deref().unwrap_or(own_cluster))
+    }
 }
 
 fn default_region() -> String {

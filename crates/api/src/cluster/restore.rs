@@ -5,12 +5,19 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 /// The data of a cluster that was backed up, in place of an empty database.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`.
+    /// A PostgresCluster in this namespace whose backups are restored. Its spec says where they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
+    pub cluster: Option<String>,
+
+    /// Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With `cluster`, it
+    /// is one of that cluster's repositories, by default the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
-    pub repository: String,
+    pub repository: Option<String>,
 
     /// The cluster to restore: `status.backup.clusterUid` there, and the name of its directory in the repository. May be left
     /// out if the repository has only one.
@@ -32,6 +39,10 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub checks: Vec<String>,
+
+    /// Let clients in without checking checksums, tables and indexes: to save time, or to rescue a damaged database.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_verification: bool,
 }
 
 /// A point in the history of a cluster.

@@ -23,6 +23,32 @@ pub struct Services {
     /// The Service that leads to the standbys.
     #[serde(default)]
     pub read: ReadService,
+
+    /// Whether both Services get an IPv4 and an IPv6 address, as in any Service. By default they get one address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip_family_policy: Option<IpFamilyPolicy>,
+}
+
+/// How many IP families a Service has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum IpFamilyPolicy {
+    /// The first family of the Kubernetes cluster.
+    SingleStack,
+    /// Both families, if the Kubernetes cluster has both.
+    PreferDualStack,
+    /// Both families.
+    RequireDualStack,
+}
+
+impl IpFamilyPolicy {
+    /// Kubernetes' word for it.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::SingleStack => "SingleStack",
+            Self::PreferDualStack => "PreferDualStack",
+            Self::RequireDualStack => "RequireDualStack",
+        }
+    }
 }
 
 /// The Service that leads to the primary.

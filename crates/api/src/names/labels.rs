@@ -16,6 +16,8 @@ pub const CLUSTER: &str = "matriarch.dev/cluster";
 pub const POOL: &str = "matriarch.dev/pool";
 /// The UID of the resource whose data a claim or a kept object has, because a later resource may have the same name.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
+/// On the pod and the claim of a volume repository: its cluster. They lack [`CLUSTER`], since they are no members.
+pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// Who manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";
 /// What an object is part of.

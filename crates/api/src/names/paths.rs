@@ -30,3 +30,7 @@ pub const TLS: &str = "/matriarch/tls";
 pub const SOCKET: &str = "/var/run/postgresql";
 /// Where the token of the service account is, as client libraries expect it.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// The volume in the pod of a volume repository.
+pub const REPOSITORY: &str = "/repository";
+/// The directories of clusters on that volume. Its top may hold `lost+found`, which would pass for a cluster.
+pub const REPOSITORY_CLUSTERS: &str = "/repository/clusters";

@@ -6,7 +6,7 @@
 
 use std::{
     ffi::OsString,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
     str::FromStr,
     time::Duration,
@@ -31,7 +31,7 @@ pub struct Options {
     #[arg(long, env = "MATRIARCH_ELECTOR_TTL", default_value = "10s", value_parser = parse_duration)]
     pub ttl: Duration,
     /// Address of the answers; an empty one for none.
-    #[arg(long, env = "MATRIARCH_ELECTOR_HTTP", default_value = "0.0.0.0:4040")]
+    #[arg(long, env = "MATRIARCH_ELECTOR_HTTP", default_value = ":4040")]
     pub http: ListenAddress,
     /// Uses the pod's service account and nothing else.
     #[arg(long, env = "MATRIARCH_ELECTOR_USE_CLUSTER_CREDENTIALS", action = ArgAction::Set, num_args = 0..=1,
@@ -210,7 +210,7 @@ impl FromStr for ListenAddress {
         }
         let port = |host: &str| text.strip_prefix(host)?.strip_prefix(':')?.parse::<u16>().ok();
         if let Some(port) = port("") {
-            return Ok(Self(Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)))));
+            return Ok(Self(Some(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))));
         }
         if let Some(port) = port("localhost") {
             return Ok(Self(Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))));

@@ -30,11 +30,9 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
         (options.ttl, options.priority, options.pod_uid.clone());
     let times = settings.check()?;
     let listener = match options.http.0 {
-        Some(address) => Some(
-            TcpListener::bind(address)
-                .await
-                .with_context(|| format!("cannot listen on {address} (--http)"))?,
-        ),
+        Some(address) => {
+            Some(listener::bind(address).with_context(|| format!("cannot listen on {address} (--http)"))?)
+        }
         None => None,
     };
     if let Some(listener) = &listener {

@@ -119,8 +119,11 @@ fn led_by<'a>(one: &'a Sidecar, two: &'a Sidecar) -> (&'a Sidecar, &'a Sidecar) 
 async fn points_at(world: &World, address: &str) {
     until(&format!("the Service points at {address}"), || async {
         let slice = world.api::<EndpointSlice>().get_opt("singleton-ipv4").await.unwrap();
-        let there: Vec<String> =
-            slice.iter().flat_map(|slice| &slice.endpoints).flat_map(|it| it.addresses.clone()).collect();
+        let there: Vec<String> = slice
+            .iter()
+            .flat_map(|slice| slice.endpoints.iter().flatten())
+            .flat_map(|it| it.addresses.clone())
+            .collect();
         if there == [address] { Ok(()) } else { Err(format!("{there:?}")) }
     })
     .await;

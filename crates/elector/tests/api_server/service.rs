@@ -40,7 +40,7 @@ async fn pointed(world: &World) -> (Vec<String>, Option<u64>) {
     let uid = |endpoint: &k8s_openapi::api::discovery::v1::Endpoint| {
         endpoint.target_ref.as_ref().unwrap().uid.clone().unwrap()
     };
-    (slice.endpoints.iter().map(uid).collect(), epoch)
+    (slice.endpoints.iter().flatten().map(uid).collect(), epoch)
 }
 
 async fn points_at(world: &World, pod: &str, epoch: u64) {
@@ -68,7 +68,7 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
     points_at(&world, "web-0", first).await;
     let slice = world.api::<EndpointSlice>().get("web-ipv4").await.unwrap();
     assert_eq!(slice.labels()["kubernetes.io/service-name"], "web");
-    assert_eq!(slice.endpoints[0].addresses, ["10.9.0.1"]);
+    assert_eq!(slice.endpoints.as_ref().unwrap()[0].addresses, ["10.9.0.1"]);
     assert_eq!(slice.ports.as_ref().unwrap()[0].port, Some(8080));
 
     let two = beside(&kubeconfig, "web-1", "10.9.0.2", &arguments);

@@ -174,5 +174,5 @@ async fn each_family_has_its_own_slice() {
     both.addresses.push("fd00::1".parse().unwrap());
     let v6 = super::build_slice(&route(), IpFamily::V6, Some(Epoch(1)), None, &[both, pod(2)]);
     assert_eq!((v6.address_type.as_str(), v6.metadata.name.as_deref()), ("IPv6", Some("pgwrite-ipv6")));
-    assert_eq!(v6.endpoints.len(), 1, "a pod without an address of the family is left out");
+    assert_eq!(v6.endpoints.unwrap().len(), 1, "a pod without an address of the family is left out");
 }

@@ -166,7 +166,7 @@ mod tests {
             major: 17,
             agent_image: "agent".to_owned(),
             allow_host_access: false,
-            image_pull_secrets: Vec::new(),
+            platform: crate::config::Platform::default(),
         };
         let cluster = validate_spec(&cluster, None, &defaults, &EarlierChoices::default()).unwrap();
         let claim = json!({"metadata": {"name": "pgdata-pg-2", "namespace": "shop", "uid": "claim-2",
@@ -182,6 +182,8 @@ mod tests {
             app: None,
             templates: None,
             settings: None,
+            named_secrets: std::collections::BTreeMap::new(),
+            restore_source: None,
             nodes: std::collections::BTreeMap::new(),
             hosts: [("pgdata-pg-2".to_owned(), (host, node))].into(),
             warnings: std::collections::BTreeMap::new(),

@@ -76,7 +76,7 @@ async fn find_pod_refusal(
 /// The pod that the StatefulSet controller would make in place of this one.
 fn replacement(stateful_set: &StatefulSet, replaced: &Pod) -> Option<Pod> {
     let name = replaced.metadata.name.clone()?;
-    let template = stateful_set.spec.as_ref()?.template.clone();
+    let template = stateful_set.spec.template.clone();
     let mut spec = template.spec?;
     spec.volumes.get_or_insert_default().push(Volume {
         name: names::DATA_CLAIM.to_owned(),
@@ -95,7 +95,7 @@ fn replacement(stateful_set: &StatefulSet, replaced: &Pod) -> Option<Pod> {
 }
 
 fn hash_of(stateful_set: &StatefulSet) -> Option<&str> {
-    template_hash(stateful_set.spec.as_ref()?.template.metadata.as_ref())
+    template_hash(stateful_set.spec.template.metadata.as_ref())
 }
 
 /// Whether an error is about the object. An admission webhook answers 403, like the API server does when the
@@ -113,11 +113,9 @@ fn is_about_the_object(error: &CallError) -> bool {
 
 /// Takes over the size of the existing claim template, because the API server refuses every change of it (K13).
 fn keep_claim_size(wanted: &mut StatefulSet, existing: &StatefulSet) {
-    let size = existing.spec.as_ref().and_then(|spec| {
-        let claim = spec.volume_claim_templates.as_ref()?.first()?;
-        claim.spec.as_ref()?.resources.clone()
-    });
-    let claim = wanted.spec.as_mut().and_then(|spec| spec.volume_claim_templates.as_mut()?.first_mut());
+    let present = existing.spec.volume_claim_templates.iter().flatten().next();
+    let size = present.and_then(|claim| claim.spec.as_ref()?.resources.clone());
+    let claim = wanted.spec.volume_claim_templates.iter_mut().flatten().next();
     if let Some(spec) = claim.and_then(|claim| claim.spec.as_mut()) {
         spec.resources = size;
     }

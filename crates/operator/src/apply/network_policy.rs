@@ -58,7 +58,7 @@ fn is_ours(cluster: &ValidatedCluster, policy: &NetworkPolicy) -> bool {
 
 /// The labels of the existing pods, and those that the template gives to a new pod in either role.
 fn labels_of_members(set: &StatefulSet, pods: &[Pod]) -> Vec<Labels> {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+    let template = set.spec.template.metadata.as_ref();
     let made = template.and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
     let in_role = |role: &str| {
         let mut labels = made.clone();

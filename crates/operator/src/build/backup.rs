@@ -49,14 +49,16 @@ pub fn allow_secrets(role: &mut Role, cluster: &ValidatedCluster) {
         .repositories
         .iter()
         .flat_map(|repository| {
-            let access = repository.store().map(api::Store::access);
-            let (credentials, authority) =
-                access.map(|it| (&it.credentials_secret, it.ca_secret.as_ref())).unzip();
-            [repository.encryption_secret.as_ref(), credentials, authority.flatten()]
+            let credentials = repository.store().map(|store| store.credentials_secret(&cluster.name));
+            let authority = repository.store().and_then(|store| store.access()?.ca_secret.clone());
+            [repository.encryption_secret.clone(), credentials, authority]
         })
         .flatten()
-        .cloned()
         .collect();
+    // A rule without names would mean every name.
+    if names.is_empty() {
+        return;
+    }
     role.rules.get_or_insert_default().push(PolicyRule {
         api_groups: Some(vec![String::new()]),
         resources: Some(vec!["secrets".to_owned()]),

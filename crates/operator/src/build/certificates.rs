@@ -72,7 +72,10 @@ pub fn build(
 /// The leaves with the names of their Secrets: server, client, peer.
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
-    let server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
+    let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
+    if let Some(domain) = &cluster.platform.cluster_domain {
+        pki::names::add_domain(&mut server_names, domain);
+    }
     let peer_names = pki::names::peer_names(&cluster.name, &cluster.namespace);
     let peer_name = names::peer_common_name(&cluster.name, &cluster.namespace);
     [
@@ -157,6 +160,10 @@ fn leaf_secret(
 /// The authorities, out of `of`, that may have signed a certificate: all of them, if the annotation does not
 /// say which.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
+    if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
+        // The certificate is the user's.
+        return BTreeSet::new();
+    }
     let said = secret.and_then(|secret| secret.metadata.annotations.as_ref()?.get(MADE_FOR));
     let by: BTreeSet<_> = of.iter().copied().filter(|by| said == Some(&made_for(leaf, *by))).collect();
     if by.is_empty() { of.clone() } else { by }

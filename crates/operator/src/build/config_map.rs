@@ -38,7 +38,7 @@ pub fn member_settings(
             .map(|pod| {
                 let plan = MemberPlan {
                     pool: names::DEFAULT_POOL.to_owned(),
-                    electable: true,
+                    electable: !instructions.unelectable.contains(pod),
                     serves_reads: true,
                     priority: priority(pod),
                     zone: instructions.zones.get(pod).cloned(),

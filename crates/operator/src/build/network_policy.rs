@@ -31,13 +31,15 @@ pub struct OperatorPods {
 /// The policy. SCTP is not in it, because some network plugins ignore a policy that names it.
 pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPolicy {
     let members = selector(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
+    let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
     let open = vec![
         // These two are also named alone, because a plugin that does not know `endPort` opens only the first
         // port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),
-        range(ports::PEER + 1, u16::MAX),
+        range(last_private + 1, u16::MAX),
         NetworkPolicyPort { protocol: Some("UDP".to_owned()), ..NetworkPolicyPort::default() },
     ];
     let peers = vec![
@@ -57,7 +59,10 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
             policy_types: Some(vec!["Ingress".to_owned()]),
             ingress: Some(vec![
                 NetworkPolicyIngressRule { ports: Some(open), from: None },
-                NetworkPolicyIngressRule { ports: Some(vec![port(ports::PEER)]), from: Some(peers) },
+                NetworkPolicyIngressRule {
+                    ports: Some((ports::PEER..=last_private).map(port).collect()),
+                    from: Some(peers),
+                },
             ]),
             egress: None,
         }),

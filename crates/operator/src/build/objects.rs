@@ -11,10 +11,12 @@ use kubernetes::endpoint_slices::Route;
 use super::{
     backup,
     certificates::{self, CertificateError, Certificates},
-    disruption_budget,
+    disruption_budget, foreign_certificate,
     network_policy::{self, OperatorPods},
     plan::Plan,
-    rbac, routes, secrets, services,
+    rbac,
+    repository::{self, VolumeRepository},
+    routes, secrets, services,
 };
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
@@ -39,6 +41,7 @@ pub struct Objects {
     pub disruption_budget: PodDisruptionBudget,
     /// `None` when the user disabled it.
     pub network_policy: Option<NetworkPolicy>,
+    pub repository: Option<VolumeRepository>,
     /// Claims that are smaller than the spec says, as they are now.
     pub growing_claims: Vec<PersistentVolumeClaim>,
     /// Whether the record has to be created.
@@ -52,7 +55,8 @@ pub fn build_objects(
     operator_pods: &OperatorPods,
 ) -> Result<Objects, CertificateError> {
     let ObservedCluster { objects: existing, facts, now, .. } = observed;
-    let certificates = certificates::build(cluster, &existing.certificates, &facts.certificates, *now)?;
+    let mut certificates = certificates::build(cluster, &existing.certificates, &facts.certificates, *now)?;
+    foreign_certificate::substitute(&mut certificates, cluster, existing, *now);
     let mut role = rbac::role(cluster, &plan.role_pods(facts));
     if facts.uninitialised || existing.is_new_cluster() {
         rbac::allow_init_sql(&mut role, cluster);
@@ -75,23 +79,21 @@ pub fn build_objects(
             .network_policy
             .enabled
             .then(|| network_policy::build(cluster, operator_pods)),
-        growing_claims: find_growing_claims(cluster, &existing.claims),
+        repository: repository::build(cluster, observed).map_err(CertificateError::Authority)?,
+        growing_claims: existing
+            .claims
+            .iter()
+            .filter(|claim| can_grow_to(claim, cluster.spec.storage.size))
+            .cloned()
+            .collect(),
         create_record: existing.is_new_cluster(),
     })
 }
 
-/// Finds the claims that are smaller than the spec says.
-fn find_growing_claims(
-    cluster: &ValidatedCluster,
-    claims: &[PersistentVolumeClaim],
-) -> Vec<PersistentVolumeClaim> {
-    let wanted = cluster.spec.storage.size;
-    let smaller = |claim: &&PersistentVolumeClaim| {
-        let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
-        let size = requests.and_then(|requests| requests.get("storage")?.0.parse::<api::Size>().ok());
-        // A claim without a volume cannot grow.
-        let pending = claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"));
-        !pending && size.is_some_and(|size| size < wanted)
-    };
-    claims.iter().filter(smaller).cloned().collect()
+/// Whether a claim is smaller than this, and has a volume that could grow.
+pub fn can_grow_to(claim: &PersistentVolumeClaim, wanted: api::Size) -> bool {
+    let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+    let size = requests.and_then(|requests| requests.get("storage")?.0.parse::<api::Size>().ok());
+    let pending = claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"));
+    !pending && size.is_some_and(|size| size < wanted)
 }

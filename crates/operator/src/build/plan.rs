@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use api::names;
+use api::{WhenShort, names};
 
 use crate::dereference::facts::ClusterFacts;
 
@@ -17,6 +17,7 @@ pub mod replacement;
 pub mod restart;
 pub mod roll_out;
 pub mod scaling;
+pub mod stop;
 pub mod template;
 
 use actions::{MemberInstructions, PodDeletion, Progress};
@@ -59,7 +60,8 @@ impl Plan {
     /// The pods that the members' Role must name: also those that are about to be created or to leave (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
-        (0..most).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect()
+        let pods = (0..most).map(|ordinal| names::pod(&facts.cluster, ordinal));
+        pods.chain(self.instructions.members.iter().cloned()).collect()
     }
 }
 
@@ -84,7 +86,12 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 }
 
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Plan {
-    let scaling = scaling::decide_scaling(facts);
+    let stops = facts.instances == 0;
+    let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
+    // With `block`, a leader never drops its last electable standby, so a cluster could not shrink to one member.
+    let stays_alone = facts.instances == 1
+        && facts.when_short == WhenShort::Block
+        && facts.leader == Some(names::pod(&facts.cluster, 0));
     let members = |replicas: u32| -> BTreeSet<String> {
         (0..replicas).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect()
     };
@@ -92,6 +99,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Pl
         replicas: scaling.replicas,
         instructions: MemberInstructions {
             members: members(scaling.replicas),
+            unelectable: if stays_alone { scaling.leaving.clone() } else { BTreeSet::new() },
             handover_away: scaling.leaving,
             restart: BTreeSet::new(),
             zones: facts.zones.clone(),
@@ -101,6 +109,12 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Pl
         held: None,
         progress: scaling.progress,
     };
+    if stops {
+        // The members stay in the plan, so that their slots and roles are there at the next start.
+        plan.instructions.members =
+            &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
+        return plan;
+    }
     if let Some(broken) = roll_out::find_broken_pod(facts, target, given_up) {
         plan.delete = Some(broken);
     }

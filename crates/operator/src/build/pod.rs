@@ -34,17 +34,17 @@ const DEFAULT_MEMORY: u64 = 512 << 20;
 /// CPU that is requested by default. Without a share of the CPU, a leader on a busy node would seem to be down.
 const DEFAULT_CPU: &str = "100m";
 
-const VOLUME_BIN: &str = "matriarch-bin";
-const VOLUME_ETC: &str = "matriarch-etc";
-const VOLUME_TLS: &str = "matriarch-tls";
+pub(super) const VOLUME_BIN: &str = "matriarch-bin";
+pub(super) const VOLUME_ETC: &str = "matriarch-etc";
+pub(super) const VOLUME_TLS: &str = "matriarch-tls";
 const VOLUME_SHM: &str = "shm";
-const VOLUME_TMP: &str = "tmp";
+pub(super) const VOLUME_TMP: &str = "tmp";
 const VOLUME_RUN: &str = "run";
 const VOLUME_TOKEN: &str = "matriarch-token";
 
 /// The annotation with the volumes that do not keep the cluster autoscaler from removing a node. They have nothing that a
 /// new pod does not make again.
-const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
+pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes",
     [VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_SHM, VOLUME_TMP, VOLUME_RUN],
 );
@@ -98,26 +98,14 @@ fn metadata(cluster: &ValidatedCluster) -> ObjectMeta {
     ObjectMeta { labels: Some(pod_labels), annotations: Some(annotations), ..ObjectMeta::default() }
 }
 
-fn pod(cluster: &ValidatedCluster) -> PodSpec {
+pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
     let scheduling = cluster.spec.scheduling.clone().unwrap_or_default();
-    let security = &cluster.spec.security_context;
     PodSpec {
         service_account_name: Some(names::member_role(&cluster.name)),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(TERMINATION_GRACE_SECONDS),
-        security_context: Some(PodSecurityContext {
-            run_as_non_root: Some(true),
-            run_as_user: security.run_as_user,
-            run_as_group: security.run_as_group,
-            fs_group: security.fs_group,
-            fs_group_change_policy: Some("OnRootMismatch".to_owned()),
-            seccomp_profile: Some(SeccompProfile {
-                type_: "RuntimeDefault".to_owned(),
-                ..SeccompProfile::default()
-            }),
-            ..PodSecurityContext::default()
-        }),
+        security_context: Some(pod_security(cluster)),
         init_containers: Some(vec![install_container(cluster)]),
         containers: vec![postgres_container(cluster)],
         volumes: Some(vec![
@@ -138,8 +126,26 @@ fn pod(cluster: &ValidatedCluster) -> PodSpec {
     }
 }
 
+fn pod_security(cluster: &ValidatedCluster) -> PodSecurityContext {
+    let is_assigned =
+        cluster.choices.assigned_user && cluster.spec.security_context == api::SecurityContext::default();
+    let users = (!is_assigned).then_some(&cluster.spec.security_context);
+    PodSecurityContext {
+        run_as_non_root: Some(true),
+        run_as_user: users.and_then(|it| it.run_as_user),
+        run_as_group: users.and_then(|it| it.run_as_group),
+        fs_group: users.and_then(|it| it.fs_group),
+        fs_group_change_policy: Some("OnRootMismatch".to_owned()),
+        seccomp_profile: Some(SeccompProfile {
+            type_: "RuntimeDefault".to_owned(),
+            ..SeccompProfile::default()
+        }),
+        ..PodSecurityContext::default()
+    }
+}
+
 /// Copies the agent out of its own image and writes `passwd`, so that members can run any image of PostgreSQL.
-fn install_container(cluster: &ValidatedCluster) -> Container {
+pub(super) fn install_container(cluster: &ValidatedCluster) -> Container {
     let command = [paths::AGENT_IN_IMAGE, "install", "--to", paths::BIN, "--passwd", paths::PASSWD];
     let command = command.map(str::to_owned).into_iter().chain(backup::install_options(cluster));
     Container {
@@ -206,8 +212,9 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
     }
 }
 
-fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
-    let field = |name: &str, path: &str| EnvVar {
+/// A variable with the value of a field of the pod.
+pub(super) fn field(name: &str, path: &str) -> EnvVar {
+    EnvVar {
         name: name.to_owned(),
         value_from: Some(EnvVarSource {
             field_ref: Some(ObjectFieldSelector {
@@ -217,7 +224,10 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
             ..EnvVarSource::default()
         }),
         ..EnvVar::default()
-    };
+    }
+}
+
+fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     let value =
         |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), ..EnvVar::default() };
     vec![
@@ -225,6 +235,7 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
         field("POD_NAMESPACE", "metadata.namespace"),
         field("POD_UID", "metadata.uid"),
         field("POD_IP", "status.podIP"),
+        field("POD_IPS", "status.podIPs"),
         field("NODE_NAME", "spec.nodeName"),
         value("CLUSTER_NAME", cluster.name.clone()),
         value("CLUSTER_UID", cluster.identity.clone()),
@@ -306,7 +317,7 @@ fn port(name: &str, number: u16) -> ContainerPort {
     }
 }
 
-fn empty(name: &str, medium: Option<&str>) -> Volume {
+pub(super) fn empty(name: &str, medium: Option<&str>) -> Volume {
     Volume {
         name: name.to_owned(),
         empty_dir: Some(EmptyDirVolumeSource {
@@ -317,6 +328,6 @@ fn empty(name: &str, medium: Option<&str>) -> Volume {
     }
 }
 
-fn mount(volume: &str, path: &str) -> VolumeMount {
+pub(super) fn mount(volume: &str, path: &str) -> VolumeMount {
     VolumeMount { name: volume.to_owned(), mount_path: path.to_owned(), ..VolumeMount::default() }
 }

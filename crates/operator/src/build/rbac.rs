@@ -20,7 +20,7 @@ use crate::validate::cluster::ValidatedCluster;
 /// The identity of members. Its token is mounted in PostgreSQL's container only (K9). Kubernetes copies its pull secrets to
 /// every new pod that has none, so that they are no part of the pod template and a change of them replaces no member.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
-    let pull_secrets = cluster.image_pull_secrets.iter();
+    let pull_secrets = cluster.platform.image_pull_secrets.iter();
     let pull_secrets =
         pull_secrets.map(|name| LocalObjectReference { name: name.clone() }).collect::<Vec<_>>();
     ServiceAccount {
@@ -49,19 +49,21 @@ pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
         .iter()
         .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(service, family)))
         .collect();
-    Role {
-        metadata: metadata::owned(cluster, names::member_role(name)),
-        rules: Some(vec![
-            rule("coordination.k8s.io", "leases", &[&SEE[..], &["update"]].concat(), [names::lease(name)]),
-            rule("", "configmaps", &SEE, [names::settings(name)]),
-            rule("", "secrets", &SEE, secrets),
-            rule("", "pods", &[&SEE[..], &["patch"]].concat(), pods.iter().cloned()),
-            rule("discovery.k8s.io", "endpointslices", &[&SEE[..], &["update"]].concat(), slices),
-            rule("discovery.k8s.io", "endpointslices", &["create"], []),
-            rule("matriarch.dev", "postgresclusters/status", &["get", "patch"], [name.to_owned()]),
-            rule("events.k8s.io", "events", &["create", "patch"], []),
-        ]),
+    let mut rules = vec![
+        rule("coordination.k8s.io", "leases", &[&SEE[..], &["update"]].concat(), [names::lease(name)]),
+        rule("", "configmaps", &SEE, [names::settings(name)]),
+        rule("", "secrets", &SEE, secrets),
+        rule("", "pods", &[&SEE[..], &["patch"]].concat(), pods.iter().cloned()),
+        rule("discovery.k8s.io", "endpointslices", &[&SEE[..], &["update"]].concat(), slices),
+        rule("discovery.k8s.io", "endpointslices", &["create"], []),
+        rule("matriarch.dev", "postgresclusters/status", &["get", "patch"], [name.to_owned()]),
+        rule("events.k8s.io", "events", &["create", "patch"], []),
+    ];
+    if cluster.platform.openshift {
+        // OpenShift demands this right of whoever writes addresses of pods into a slice.
+        rules.push(rule("discovery.k8s.io", "endpointslices/restricted", &["create"], []));
     }
+    Role { metadata: metadata::owned(cluster, names::member_role(name)), rules: Some(rules) }
 }
 
 /// Lets members read the files of `bootstrap.init.sql`, which only the first primary needs.
@@ -84,7 +86,7 @@ pub fn role_binding(cluster: &ValidatedCluster) -> RoleBinding {
     RoleBinding {
         metadata: metadata::owned(cluster, name.clone()),
         role_ref: RoleRef {
-            api_group: "rbac.authorization.k8s.io".to_owned(),
+            api_group: Some("rbac.authorization.k8s.io".to_owned()),
             kind: "Role".to_owned(),
             name: name.clone(),
         },

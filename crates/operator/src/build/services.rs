@@ -65,6 +65,7 @@ fn routed(
         metadata,
         spec: Some(ServiceSpec {
             type_: Some(type_.as_str().to_owned()),
+            ip_family_policy: cluster.spec.services.ip_family_policy.map(|policy| policy.as_str().to_owned()),
             ports: Some(vec![ServicePort {
                 target_port: Some(IntOrString::Int(i32::from(ports::POSTGRES))),
                 ..service_port(ports::POSTGRES_NAME, ports::POSTGRES)
@@ -75,7 +76,7 @@ fn routed(
     }
 }
 
-fn service_port(name: &str, number: u16) -> ServicePort {
+pub(super) fn service_port(name: &str, number: u16) -> ServicePort {
     ServicePort {
         name: Some(name.to_owned()),
         port: i32::from(number),

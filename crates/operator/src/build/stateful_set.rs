@@ -24,7 +24,7 @@ use crate::validate::cluster::ValidatedCluster;
 pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpec) -> StatefulSet {
     StatefulSet {
         metadata: metadata::owned(cluster, names::stateful_set(&cluster.name)),
-        spec: Some(StatefulSetSpec {
+        spec: StatefulSetSpec {
             replicas: i32::try_from(replicas).ok(),
             service_name: Some(names::headless_service(&cluster.name)),
             pod_management_policy: Some("Parallel".to_owned()),
@@ -43,7 +43,7 @@ pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpe
             volume_claim_templates: Some(vec![claim(cluster)]),
             template,
             ..StatefulSetSpec::default()
-        }),
+        },
         ..StatefulSet::default()
     }
 }
@@ -59,15 +59,19 @@ fn claim(cluster: &ValidatedCluster) -> PersistentVolumeClaim {
             labels: Some(claim_labels),
             ..ObjectMeta::default()
         },
-        spec: Some(PersistentVolumeClaimSpec {
-            access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
-            storage_class_name: storage.storage_class.clone(),
-            resources: Some(VolumeResourceRequirements {
-                requests: Some([("storage".to_owned(), storage.size.to_quantity())].into()),
-                ..VolumeResourceRequirements::default()
-            }),
-            ..PersistentVolumeClaimSpec::default()
-        }),
+        spec: Some(claim_spec(storage.size, storage.storage_class.clone())),
         ..PersistentVolumeClaim::default()
+    }
+}
+
+pub(super) fn claim_spec(size: api::Size, storage_class: Option<String>) -> PersistentVolumeClaimSpec {
+    PersistentVolumeClaimSpec {
+        access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
+        storage_class_name: storage_class,
+        resources: Some(VolumeResourceRequirements {
+            requests: Some([("storage".to_owned(), size.to_quantity())].into()),
+            ..VolumeResourceRequirements::default()
+        }),
+        ..PersistentVolumeClaimSpec::default()
     }
 }

@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 /// The key in the ConfigMap.
 const KEY: &str = "choices.json";
 
+/// Grows with each release whose agent supports more of the spec. Revision 0 ignores `backup`, `bootstrap.restore`, `tls`,
+/// `services.ipFamilyPolicy` and `postgres.superuserLogin`.
+pub const AGENT_REVISION: u32 = 1;
+
 /// A new field needs a default for clusters whose stored choices lack it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -29,12 +33,13 @@ pub struct Choices {
     /// From where the superuser logs in. Clusters that are older than this choice keep the network.
     #[serde(default)]
     pub superuser_login: SuperuserLogin,
-    /// Whether that agent obeys `superuserLogin`: older ones let the superuser in over the network in any case.
+    /// The [`AGENT_REVISION`] of that agent.
     #[serde(default)]
-    pub agent_obeys_login: bool,
-    /// Whether the agent was chosen for a cluster with `spec.backup`, of which older ones know nothing.
+    pub agent_revision: u32,
+    /// Whether the platform assigns user and groups in place of the spec's default ones. This stays as it was when the
+    /// data was created, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub agent_backs_up: bool,
+    pub assigned_user: bool,
 }
 
 impl Choices {

@@ -20,8 +20,10 @@ use super::{objects::ObservedObjects, obstacle::Obstacle};
 pub struct ClusterFacts {
     /// Name of the cluster.
     pub cluster: String,
-    /// How many members the user wants.
+    /// How many members the user wants; 0 stops the cluster.
     pub instances: u32,
+    /// The members that the settings name, while `instances` is 0.
+    pub planned_members: BTreeSet<String>,
     /// How many replicas the StatefulSet has; `None` when there is none.
     pub replicas: Option<u32>,
     /// Members by pod name.
@@ -61,6 +63,8 @@ pub struct MemberFacts {
     pub ready: bool,
     /// Its pod is being deleted.
     pub terminating: bool,
+    /// How long ago its deletion was requested.
+    pub terminating_for: Duration,
     /// No container but init containers ever ran, so that replacing the pod loses nothing.
     pub never_started: bool,
     /// What keeps its pod from becoming ready.
@@ -142,11 +146,15 @@ impl ClusterFacts {
         let replicas = observed
             .stateful_set
             .as_ref()
-            .and_then(|set| set.spec.as_ref()?.replicas)
+            .and_then(|set| set.spec.replicas)
             .and_then(|replicas| u32::try_from(replicas).ok());
         let refused = observed.warnings.iter().filter(|(pod, _)| observed.pod(pod).is_none());
         Self {
-            instances: u32::try_from(cluster.spec.instances).unwrap_or(1).max(1),
+            instances: u32::try_from(cluster.spec.instances).unwrap_or(1),
+            planned_members: observed
+                .member_settings()
+                .map(|it| it.members.into_keys().collect())
+                .unwrap_or_default(),
             replicas,
             members: member_facts(cluster, observed, now),
             refused_pods: refused.map(|(pod, why)| (pod.clone(), Obstacle::of_refused_pod(why))).collect(),
@@ -273,7 +281,7 @@ const RESTART_COUNTS_FOR: SignedDuration = SignedDuration::from_hours(24);
 
 /// When `kubectl rollout restart` asked for new pods.
 fn requested_restart(observed: &ObservedObjects, now: Timestamp) -> Option<&String> {
-    let template = &observed.stateful_set.as_ref()?.spec.as_ref()?.template;
+    let template = &observed.stateful_set.as_ref()?.spec.template;
     let text = template.metadata.as_ref()?.annotations.as_ref()?.get(KUBECTL_RESTARTED_AT)?;
     let at: Timestamp = text.parse().ok()?;
     (now.duration_since(at) < RESTART_COUNTS_FOR).then_some(text)
@@ -311,6 +319,7 @@ fn member_facts(
                 hash: hash.map(str::to_owned),
                 ready,
                 terminating: seen.terminating,
+                terminating_for: deletion_requested_at(pod).as_ref().map_or(Duration::ZERO, since),
                 never_started: pod.status.as_ref().and_then(|status| status.phase.as_deref())
                     == Some("Pending"),
                 obstacle: (!ready).then(|| Obstacle::find(pod, age, observed)).flatten(),
@@ -324,6 +333,12 @@ fn member_facts(
             Some((seen.name, member))
         })
         .collect()
+}
+
+/// The `deletionTimestamp` of a pod is the end of its grace period, not the time of the request.
+fn deletion_requested_at(pod: &Pod) -> Option<Time> {
+    let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
+    pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok().map(Time)
 }
 
 /// Since when the container of PostgreSQL runs in an unready pod; `None` when it does not run.

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::names::labels;
+use api::{
+    MemberSettings,
+    names::{self, labels},
+};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     coordination::v1::Lease,
@@ -31,6 +34,10 @@ pub struct ObservedObjects {
     pub superuser: Option<Secret>,
     /// The Secret with the application's password.
     pub app: Option<Secret>,
+    /// The Secrets that only some specs need, by name: those of `spec.tls` and of a volume repository.
+    pub named_secrets: BTreeMap<String, Secret>,
+    /// The cluster that `bootstrap.restore.cluster` names. It is only read until there is data.
+    pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
     /// For each claim whose member no node takes: the only host that can use the volume, and that host's
@@ -42,8 +49,8 @@ pub struct ObservedObjects {
     pub references: String,
     /// The ConfigMap in which the operator stores pod templates and choices. Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The settings of the members. They are only read while no choices are stored, which are then derived
-    /// from them.
+    /// The settings of the members. They are only read to derive choices that are not stored, and to know the
+    /// members of a stopped cluster.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices that this project writes.
     pub slices: Vec<SliceState>,
@@ -73,6 +80,10 @@ impl CertificateSecrets {
 impl ObservedObjects {
     pub fn pod(&self, name: &str) -> Option<&Pod> {
         self.pods.iter().find(|pod| pod.metadata.name.as_deref() == Some(name))
+    }
+
+    pub fn member_settings(&self) -> Option<MemberSettings> {
+        MemberSettings::from_json(self.settings.as_ref()?.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()
     }
 
     pub fn slice(&self, name: &str) -> Option<&SliceState> {
@@ -131,8 +142,7 @@ impl ObservedObjects {
     /// may write ConfigMaps could have put it there.
     pub fn forget_untrusted_template(&mut self) {
         let Some(last_good) = self.template_memory().last_good else { return };
-        let in_force =
-            self.stateful_set.as_ref().and_then(|set| set.spec.as_ref()).map(|spec| spec.template.clone());
+        let in_force = self.stateful_set.as_ref().map(|set| set.spec.template.clone());
         // While a StatefulSet is replaced, only its pods exist.
         let of_pods = self
             .pods

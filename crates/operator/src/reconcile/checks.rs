@@ -33,8 +33,18 @@ pub(super) async fn check_deletion(
             Action::requeue(UNTIL_NEXT_DELETION_STEP)
         }));
     }
-    let is_added = deletion::add_finalizer(context.calls(), cluster).await.map_err(Error::Delete)?;
-    Ok(is_added.then(|| Action::requeue(Duration::ZERO)))
+    if cluster.finalizers().iter().any(|there| there == names::FINALIZER) {
+        return Ok(None);
+    }
+    let calls = context.calls();
+    if calls.is_namespace_terminating(&cluster.namespace().unwrap_or_default()).await {
+        return Ok(Some(Action::await_change()));
+    }
+    calls
+        .set_finalizer::<PostgresCluster>(&cluster.metadata, names::FINALIZER, true)
+        .await
+        .map_err(Error::Delete)?;
+    Ok(Some(Action::requeue(Duration::ZERO)))
 }
 
 pub(super) async fn read_record(cluster: &PostgresCluster, context: &Context) -> RecordRead {

@@ -1,6 +1,7 @@
 //! What every reconciliation needs.
 
 use kubernetes::{Calls, events::EventRecorder};
+use tokio::sync::Semaphore;
 
 use super::election_pause::ElectionPauses;
 use crate::{
@@ -18,6 +19,9 @@ pub struct Context {
     /// Pauses after errors.
     pub backoff: Backoff,
     pub election_pauses: ElectionPauses,
+    /// Limits how many clusters are reconciled at once. The controller itself has no limit, so that a new cluster gets
+    /// its first status without waiting. Closed when the operator stops.
+    pub turns: Semaphore,
 }
 
 impl Context {

@@ -1,7 +1,9 @@
 //! The conditions `BackupHealthy` and `ArchiveGap`, from what the leader reports of each repository.
 
+use api::backups::StoredBackup;
 use api::conditions::{reasons, types};
 use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
+use kube::ResourceExt as _;
 use kubernetes::conditions::Wanted;
 
 /// Empty for a cluster that makes no backups. `ArchiveGap` exists only while there is a gap.
@@ -15,7 +17,14 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
     let collect = |find: &dyn Fn(&RepositoryStatus) -> Option<String>| {
         let findings = backup.written().filter_map(|repository| {
             let report = status.and_then(|status| status.repository(&repository.name));
-            Some(format!("repository {}: {}", repository.name, find(report.unwrap_or(&unreported))?))
+            let warning = repository.volume.as_ref().map(|volume| {
+                format!(
+                    " (a volume of the pod {}-0, whose backups are lost with its disk)",
+                    volume.server(&cluster.name_any())
+                )
+            });
+            let finding = find(report.unwrap_or(&unreported))?;
+            Some(format!("repository {}{}: {finding}", repository.name, warning.unwrap_or_default()))
         });
         findings.reduce(|all, next| format!("{all}; {next}"))
     };
@@ -26,7 +35,7 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
     } else if let Some(gaps) = gaps.clone() {
         unhealthy(reasons::WAL_MISSING, gaps)
     } else if let Some(damage) =
-        collect(&|it| it.backups.as_ref()?.last()?.damaged.then(|| DAMAGED.to_owned()))
+        collect(&|it| it.backups.as_ref()?.last().filter(|last| last.damaged).map(explain_damage))
     {
         unhealthy(reasons::BACKUP_DAMAGED, damage)
     } else if let Some(unread) = collect(&|it| it.backups.is_none().then(|| UNREAD.to_owned())) {
@@ -48,9 +57,16 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
     std::iter::once(healthy).chain(gap).collect()
 }
 
-const DAMAGED: &str = "the last backup found pages with wrong checksums: check the leader's disk, switch over to an intact member, and make a full backup";
 const UNREAD: &str =
     "the leader has not read it yet (if spec.backup is new, every member is replaced once before that)";
+
+fn explain_damage(backup: &StoredBackup) -> String {
+    let advice = match &backup.standby {
+        Some(standby) => format!("check the disk of {standby}, replace that member"),
+        None => "check the leader's disk, switch over to an intact member".to_owned(),
+    };
+    format!("the last backup found pages with wrong checksums: {advice}, and make a full backup")
+}
 
 fn explain_gap(gap: &ArchiveGap) -> String {
     let cause = match gap.cause {

@@ -4,12 +4,13 @@ use api::{
     conditions::{reasons, types},
     parameters::hba,
 };
+use kube::ResourceExt as _;
 use kubernetes::{conditions::Wanted, nodes::NodeLookup, record::RecordRead};
 
 use super::{backup, image_conditions, inputs::StatusInputs, restore_drill};
 use crate::{
-    build::{plan::actions::Progress, secrets::text},
-    dereference::obstacle::Obstacle,
+    build::{foreign_certificate, plan::actions::Progress, secrets::text},
+    dereference::{ObservedCluster, obstacle::Obstacle},
     validate::memory,
 };
 
@@ -34,6 +35,16 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<Wanted> {
     all.extend(
         superuser.map(|(reason, message)| Wanted::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)),
     );
+    if inputs.is_stopped() {
+        // What members reported last is out of date.
+        let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
+        let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
+        for type_ in of_members {
+            if let Some(condition) = all.iter_mut().find(|it| it.type_ == type_) {
+                *condition = Wanted::new(type_, false, reasons::STOPPED, message);
+            }
+        }
+    }
     all
 }
 
@@ -358,7 +369,13 @@ fn diverged(inputs: &StatusInputs<'_>) -> Wanted {
 }
 
 fn certificates(inputs: &StatusInputs<'_>) -> Wanted {
-    let existing = &inputs.observed.objects.certificates;
+    let ObservedCluster { cluster, objects, now, .. } = inputs.observed;
+    if let Some(tls) = &cluster.spec.tls
+        && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, objects, *now)
+    {
+        return Wanted::new(types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED, why);
+    }
+    let existing = &objects.certificates;
     let leaves = [("server", &existing.server), ("peer", &existing.peer), ("client", &existing.client)];
     let expired: Vec<&str> = leaves
         .iter()

@@ -76,6 +76,10 @@ impl<'a> StatusInputs<'a> {
         }
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.observed.facts.instances == 0 && self.observed.facts.members.is_empty()
+    }
+
     /// Whether the leader accepts writes: it is ready, and `pgwrite` leads to it in the current epoch. A
     /// leader opens that route only after a write of its own succeeded (§4 step 8).
     pub(super) fn is_writable(&self) -> bool {

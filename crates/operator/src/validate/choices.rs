@@ -4,7 +4,7 @@
 //! them; the operator then derives them from the StatefulSet and the members' settings, which members cannot
 //! write either.
 
-use api::{MemberSettings, PostgresCluster, SuperuserLogin, names};
+use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::Container;
 
 use super::{
@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, choices::Choices},
+    dereference::{
+        ObservedCluster,
+        choices::{AGENT_REVISION, Choices},
+    },
 };
 
 /// The earlier choices for a cluster, and which of them may change now.
@@ -70,18 +73,22 @@ pub fn choose(
         let image = kept.or(default.cloned()).ok_or_else(|| missing_image(version, defaults))?;
         (Some(image.clone()), image)
     };
-    let agent_backs_up = cluster.spec.backup.is_some();
-    // To begin with backups replaces the members in any case.
-    let fits = |earlier: &Choices| earlier.agent_backs_up || !agent_backs_up;
-    let (agent_image, agent_obeys_login) = match earlier {
+    let fits = |earlier: &Choices| earlier.agent_revision >= needed_revision(&cluster.spec);
+    let (agent_image, agent_revision) = match earlier {
         Some(earlier) if *update != ImageUpdate::All && earlier.image == image && fits(earlier) => {
-            (earlier.agent_image.clone(), earlier.agent_obeys_login)
+            (earlier.agent_image.clone(), earlier.agent_revision)
         }
-        _ => (defaults.agent_image.clone(), true),
+        _ => (defaults.agent_image.clone(), AGENT_REVISION),
     };
     let superuser_login = earlier.as_ref().map_or(SuperuserLogin::Local, |earlier| earlier.superuser_login);
-    let choices = Choices { version, image, agent_image, superuser_login, agent_obeys_login, agent_backs_up };
+    let assigned_user = earlier.as_ref().map_or(defaults.platform.openshift, |earlier| earlier.assigned_user);
+    let choices = Choices { version, image, agent_image, superuser_login, agent_revision, assigned_user };
     Ok((choices, image_in_force))
+}
+
+/// The oldest agent with which this spec works. Members with an older one are replaced.
+fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
+    u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
 
 fn missing_image(major: i32, defaults: &Defaults) -> Refusal {
@@ -94,22 +101,26 @@ fn missing_image(major: i32, defaults: &Defaults) -> Refusal {
 /// images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
-    let settings = objects.settings.as_ref().and_then(|map| map.data.as_ref()?.get(names::SETTINGS_KEY));
-    let settings = settings.and_then(|text| MemberSettings::from_json(text).ok());
+    let settings = objects.member_settings();
     let in_settings = settings.as_ref().map(|settings| settings.version);
     let in_status = || Some(cluster.status.as_ref()?.pinned.as_ref()?.version);
     let version = in_settings.or(cluster.spec.version).or_else(in_status).unwrap_or(defaults.major);
 
-    let in_force = objects.stateful_set.as_ref().and_then(|set| set.spec.as_ref()?.template.spec.clone());
+    let in_force = objects.stateful_set.as_ref().and_then(|set| set.spec.template.spec.clone());
     let pod = in_force.or_else(|| objects.last_good_pod()).unwrap_or_default();
     let agent_image = image_of(pod.init_containers.as_deref().unwrap_or_default(), names::INSTALL_CONTAINER);
     Choices {
         version,
         image: image_of(&pod.containers, names::CONTAINER).filter(|_| cluster.spec.image.is_none()),
-        // Only the operator's own agent is known to obey.
-        agent_obeys_login: agent_image.as_ref().is_none_or(|image| *image == defaults.agent_image),
+        // Only the revision of the operator's own agent is known.
+        agent_revision: if agent_image.as_ref().is_none_or(|image| *image == defaults.agent_image) {
+            AGENT_REVISION
+        } else {
+            0
+        },
         agent_image: agent_image.unwrap_or_else(|| defaults.agent_image.clone()),
-        agent_backs_up: false,
+        assigned_user: defaults.platform.openshift
+            && pod.security_context.is_none_or(|it| it.run_as_user.is_none()),
         superuser_login: settings.map(|settings| settings.postgres.superuser_login).unwrap_or_default(),
     }
 }

@@ -6,7 +6,7 @@ use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, conditions::reas
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::dereference::choices::Choices;
+use crate::{config::Platform, dereference::choices::Choices};
 
 /// A cluster whose spec was accepted, with everything chosen that the user left out.
 #[derive(Clone, Debug)]
@@ -36,8 +36,7 @@ pub struct ValidatedCluster {
     pub rotate_ca: Option<String>,
     /// Members for which that rotation does not wait.
     pub rotate_ca_without: BTreeSet<String>,
-    /// Secrets with which members pull images.
-    pub image_pull_secrets: Vec<String>,
+    pub platform: Platform,
     /// A promotion that a user forces.
     pub promote: Option<api::settings::ForcedPromotion>,
     /// The reference that owned objects carry.
@@ -45,11 +44,6 @@ pub struct ValidatedCluster {
 }
 
 impl ValidatedCluster {
-    /// The number of members that the user wants.
-    pub fn instances(&self) -> u32 {
-        u32::try_from(self.spec.instances).unwrap_or(1).max(1)
-    }
-
     /// Name of the Service that leads to the leader.
     pub fn write_service(&self) -> String {
         write_service(&self.name, &self.spec)
@@ -72,7 +66,7 @@ impl ValidatedCluster {
                 reasons::KEPT_FROM_BEFORE,
                 "the superuser postgres logs in over the network, because this cluster is older than spec.postgres.superuserLogin; write local there to end that, or network to keep it".to_owned(),
             )),
-            Some(SuperuserLogin::Local) if !self.choices.agent_obeys_login => Some((
+            Some(SuperuserLogin::Local) if self.choices.agent_revision == 0 => Some((
                 reasons::AGENT_TOO_OLD,
                 format!(
                     "the members' agent is older than spec.postgres.superuserLogin and still lets the superuser postgres in over the network; replace the members: kubectl annotate postgrescluster {} {}=\"$(date -u +%FT%TZ)\" --overwrite",

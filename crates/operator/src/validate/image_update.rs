@@ -140,7 +140,7 @@ fn is_restart_requested(observed: &ObservedCluster) -> bool {
         observed.cluster.metadata.annotations.as_ref().and_then(|all| all.get(labels::RESTARTED_AT));
     let stateful_set = observed.objects.stateful_set.as_ref();
     let of_pods = stateful_set.and_then(|set| {
-        let template = set.spec.as_ref()?.template.metadata.as_ref()?;
+        let template = set.spec.template.metadata.as_ref()?;
         template.annotations.as_ref()?.get(labels::RESTARTED_AT)
     });
     requested.is_some() && stateful_set.is_some() && requested != of_pods

@@ -57,6 +57,8 @@ pub enum Refusal {
     RepositoryName(String),
     #[error("backup.repositories: {0} and {1} would write the same files; give one another bucket or prefix")]
     RepositoryLocation(String, String),
+    #[error("bootstrap.restore.cluster: the PostgresCluster {name} {why}")]
+    RestoreSource { name: String, why: &'static str },
     /// Another storage class than that of a volume that exists already.
     #[error(
         "spec.storage.storageClass: the volume of {claim} was made in the class {class} already; write {class}, or delete this cluster with its claims and create it anew"

@@ -68,12 +68,16 @@ fn a_key_is_made_unless_the_user_has_one() {
 #[test]
 fn the_first_backup_brings_a_newer_agent_and_later_upgrades_do_not() {
     let old = choose(&cluster(MINIMAL), &EarlierChoices::default(), &defaults()).unwrap().0;
+    let old = Choices { agent_revision: 0, ..old };
     let newer = Defaults { agent_image: "registry.test/matriarch:2".to_owned(), ..defaults() };
     let make = |spec: &str, choices: &Choices, defaults: &Defaults| {
         let before = EarlierChoices { choices: Some(choices.clone()), update: ImageUpdate::default() };
         choose(&with_spec(spec), &before, defaults).unwrap().0
     };
     assert_eq!(make("", &old, &newer).agent_image, old.agent_image);
+    for needs_newer in ["  tls: {secret: {name: mine}}", "  services: {ipFamilyPolicy: PreferDualStack}"] {
+        assert_eq!(make(needs_newer, &old, &newer).agent_image, newer.agent_image);
+    }
     let begun = make(BACKUP, &old, &newer);
     assert_eq!(begun.agent_image, newer.agent_image);
     let newest = Defaults { agent_image: "registry.test/matriarch:3".to_owned(), ..defaults() };

@@ -139,7 +139,7 @@ fn a_pod_with_limits_can_be_guaranteed_and_pass_a_quota() {
 fn members_pull_images_with_the_operators_secrets_without_a_change_of_their_pods() {
     let mut cluster = minimal();
     assert_eq!(rbac::service_account(&cluster).image_pull_secrets, None);
-    cluster.image_pull_secrets = vec!["registry".to_owned()];
+    cluster.platform.image_pull_secrets = vec!["registry".to_owned()];
     let secrets = rbac::service_account(&cluster).image_pull_secrets.unwrap();
     assert_eq!(secrets.into_iter().map(|secret| secret.name).collect::<Vec<_>>(), ["registry"]);
     assert_eq!(pod::template(&cluster), pod::template(&minimal()));

@@ -92,7 +92,7 @@ fn k24_neither_a_newer_operator_nor_a_member_changes_the_template() {
     let (first, observed) = made();
     let (today, waiting) = found_at(THURSDAY, &cluster, &observed, &newer_operator()).unwrap();
     assert_eq!((&today.choices, waiting), (&first, None));
-    assert_eq!(Some(pod::template(&today)), observed.stateful_set.unwrap().spec.map(|set| set.template));
+    assert_eq!(pod::template(&today), observed.stateful_set.unwrap().spec.template);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     cluster.status = Some(reported(18));
     let (first, there) = made();
     // Whether an older agent obeys `superuserLogin` is stored nowhere else.
-    let first = Choices { agent_obeys_login: false, ..first };
+    let first = Choices { agent_revision: 0, ..first };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");
 
@@ -176,7 +176,7 @@ fn what_the_user_changes_waits_for_no_window_and_brings_no_new_image() {
     assert_eq!(edited.choices, first);
     let template = pod::template(&edited);
     assert_ne!(template_hash(template.metadata.as_ref()), None);
-    assert_ne!(Some(template), observed.stateful_set.unwrap().spec.map(|set| set.template));
+    assert_ne!(template, observed.stateful_set.unwrap().spec.template);
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(crate) fn defaults() -> Defaults {
         major: 17,
         agent_image: "registry.test/matriarch:1".to_owned(),
         allow_host_access: false,
-        image_pull_secrets: Vec::new(),
+        platform: operator::config::Platform::default(),
     }
 }
 
@@ -68,6 +68,8 @@ pub(crate) fn nothing() -> ObservedObjects {
         app: None,
         templates: None,
         settings: None,
+        named_secrets: BTreeMap::new(),
+        restore_source: None,
         nodes: BTreeMap::new(),
         hosts: BTreeMap::new(),
         warnings: BTreeMap::new(),

@@ -86,7 +86,7 @@ async fn k22_a_refusal_is_told_and_the_good_template_stays() {
 
     let kept = desired.members(true);
     let running = validated(&cluster(MINIMAL)).unwrap();
-    assert_eq!(kept.stateful_set.spec.as_ref().unwrap().template, pod::template(&running));
+    assert_eq!(kept.stateful_set.spec.template, pod::template(&running));
     assert!(kept.plan.delete.is_none() && kept.plan.instructions.handover_away.is_empty());
 }
 

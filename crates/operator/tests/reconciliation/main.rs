@@ -12,6 +12,7 @@ mod common;
 mod databases;
 mod dry_run;
 mod lost_record;
+mod platforms;
 mod pod_template;
 mod released;
 mod rotation;

@@ -48,7 +48,7 @@ fn found(folder: &Path) -> ValidatedCluster {
     let pinned = Pinned { version: 18, image: Some("evil".to_owned()), agent_image: "evil".to_owned() };
     cluster.status.as_mut().unwrap().pinned = Some(pinned);
     let mut stateful_set: StatefulSet = read(&folder.join("statefulset.json"));
-    stateful_set.spec.as_mut().unwrap().template = read(&folder.join("pod-template.json"));
+    stateful_set.spec.template = read(&folder.join("pod-template.json"));
     let observed = ObservedObjects {
         stateful_set: Some(stateful_set),
         settings: Some(read(&folder.join("configmap-settings.json"))),
@@ -83,7 +83,7 @@ fn the_stateful_set_changes_in_nothing_that_kubernetes_keeps_for_ever() {
         assert_replaces(&sample, &set, &IMMUTABLE);
         // Another hash would replace every pod when the operator is upgraded.
         let hash = |set: &StatefulSet| {
-            let template = &set.spec.as_ref().unwrap().template;
+            let template = &set.spec.template;
             template_hash(template.metadata.as_ref()).unwrap().to_owned()
         };
         assert_eq!(hash(&set), hash(&released), "{}", sample.display());
@@ -121,6 +121,7 @@ fn members_are_told_what_they_were_told() {
         let zones =
             told.members.iter().filter_map(|(name, member)| Some((name.clone(), member.zone.clone()?)));
         let wishes = MemberInstructions {
+            unelectable: [].into(),
             members: told.members.keys().cloned().collect(),
             handover_away: told.handover_away.clone(),
             restart: told.restart.clone(),

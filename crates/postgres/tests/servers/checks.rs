@@ -91,3 +91,22 @@ each_major!(a_check_changes_nothing_and_never_becomes_superuser, async |lab| {
     let other = CheckSession::open(&one.layout, "postgres", "app", BOUND).await.unwrap_err();
     assert!(matches!(other, CheckError::Connect { .. }), "the gate is closed for everything else: {other}");
 });
+
+each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, async |lab| {
+    use postgres::amcheck::{Amcheck, list_databases};
+    let one = Member::primary(&lab, 1).await;
+    let session = one.session().await;
+    let fill =
+        "CREATE TABLE public.t (x int PRIMARY KEY); INSERT INTO public.t SELECT generate_series(1, 1000)";
+    session.batch("fill", fill).await.unwrap();
+    assert!(list_databases(&session).await.unwrap().contains(&"postgres".to_owned()));
+    let check = async || Amcheck::open(&one.layout, "postgres").await.unwrap().run().await;
+    check().await.unwrap();
+    let installed = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";
+    assert_eq!(session.value::<i64>("count", installed, &[]).await.unwrap(), 0);
+    // A changed collation has the same effect as this: the index is declared as descending.
+    let damage = "UPDATE pg_index SET indoption = '3' WHERE indrelid = 'public.t'::regclass";
+    session.batch("damage", damage).await.unwrap();
+    let error = format!("{:?}", check().await.unwrap_err());
+    assert!(error.contains("t_pkey"), "{error}");
+});

@@ -30,7 +30,7 @@ impl Read {
     /// Reads until it is told to stop.
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let connector = Arc::new(self.connect.connector()?);
-        let listener = self.options.listener().await?;
+        let listener = self.options.listener()?;
         let (stop, stopped) = watch::channel(false);
         let journal =
             self.options.journal("read", Mode::Read, &connector.target.host, "", (Workload::Rows, 0))?;

@@ -29,7 +29,7 @@ pub(crate) struct RunOptions {
     #[arg(long, default_value = "never", value_parser = durability)]
     sync: Durability,
     /// Where to answer HTTP, or `off`.
-    #[arg(long, default_value = "0.0.0.0:8080", value_parser = listen)]
+    #[arg(long, default_value = "[::]:8080", value_parser = listen)]
     listen: Listen,
     /// This client's ID, which is part of each writer's name. Clients that share a table need different IDs.
     #[arg(long, default_value = "a", value_parser = identifier)]
@@ -62,11 +62,11 @@ fn durability(text: &str) -> Result<Durability, String> {
 
 impl RunOptions {
     /// Takes the port before anything is written.
-    pub(super) async fn listener(&self) -> anyhow::Result<Option<TcpListener>> {
+    pub(super) fn listener(&self) -> anyhow::Result<Option<TcpListener>> {
         match self.listen {
             Listen::Off => Ok(None),
             Listen::At(address) => {
-                TcpListener::bind(address).await.map(Some).with_context(|| format!("listen at {address}"))
+                listener::bind(address).map(Some).with_context(|| format!("listen at {address}"))
             }
         }
     }

@@ -123,7 +123,7 @@ impl Write {
             !(kinds.is_empty() && self.observe.is_empty()),
             "nothing to do: give --fresh, --kept, --transfers, --appends, --deletes, --pin or --observe"
         );
-        let listener = self.options.listener().await?;
+        let listener = self.options.listener()?;
         let needs: Vec<(Workload, i32)> = kinds.iter().map(|kind| (kind.workload, kind.size)).collect();
         let dialect = workload::prepare(&connector, &self.table, &needs, PREPARE).await?;
         if self.cheap_logins {

@@ -22,7 +22,7 @@ pub(crate) enum Load {
     Pgbench,
     /// The same, and one standby has replayed nothing for two minutes; it goes on when the fault is made.
     Backlog,
-    /// 2 GiB of pages that the primary has changed and not yet written.
+    /// 8 GB of pages that the primary has changed and not yet written.
     DirtyPages,
 }
 
@@ -39,7 +39,7 @@ const PGBENCH: &str = "pgbench --initialize --quiet --scale=16 \"$URI\" && for r
 /// Rows of 1 kB that stay in memory, since no checkpoint is due.
 const DIRTY_PAGES: &str = "psql \"$URI\" --quiet --set=ON_ERROR_STOP=1 --command='DROP TABLE IF EXISTS dirty' \
      --command='CREATE TABLE dirty (x text)' \
-     --command=\"INSERT INTO dirty SELECT repeat('x', 1000) FROM generate_series(1, 1900000)\" \
+     --command=\"INSERT INTO dirty SELECT repeat('x', 1000) FROM generate_series(1, 7000000)\" \
      && echo progress: written && sleep 3600";
 
 impl Load {
@@ -57,9 +57,20 @@ impl Load {
         match self {
             Self::Pgbench | Self::Backlog => json!({"max_wal_size": "4GB"}),
             Self::DirtyPages => {
-                json!({"shared_buffers": "3GB", "max_wal_size": "16GB", "checkpoint_timeout": "1h"})
+                json!({"shared_buffers": "9GB", "max_wal_size": "32GB", "checkpoint_timeout": "1h"})
             }
         }
+    }
+
+    /// What the spec of a PostgresCluster needs for it.
+    pub(crate) fn spec(self) -> Value {
+        let postgres = json!({"parameters": self.parameters()});
+        if self != Self::DirtyPages {
+            return json!({"postgres": postgres});
+        }
+        // A standby has as many dirty pages, and all members share the memory of one machine.
+        let resources = json!({"requests": {"cpu": "100m", "memory": "1Gi"}});
+        json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": {"size": "100Gi"}})
     }
 
     /// Starts the load, and returns when the fault can be caused.

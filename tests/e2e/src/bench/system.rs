@@ -122,10 +122,10 @@ impl System for Matriarch {
         let namespace = world.namespace("bench").await?;
         let mut changes = settings.clone();
         if let Some(load) = under {
-            merge(&mut changes, &json!({"spec": {"postgres": {"parameters": load.parameters()}}}));
+            merge(&mut changes, &json!({"spec": load.spec()}));
         }
         let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &changes).await?;
-        let instances = match settings.pointer("/spec/instances") {
+        let instances = match changes.pointer("/spec/instances") {
             None => INSTANCES,
             Some(instances) => instances.as_u64().context("instances is no number")?.try_into()?,
         };
@@ -160,7 +160,7 @@ impl System for Matriarch {
     fn view(&self, objects: &Objects) -> Result<View> {
         let lease = objects.lease(&names::lease(&self.cluster.name));
         let slice = objects.slice(&names::endpoint_slice(&self.cluster.write_service, "ipv4"));
-        let endpoint = slice.as_ref().and_then(|slice| slice.endpoints.first());
+        let endpoint = slice.as_ref().and_then(|slice| slice.endpoints.as_ref()?.first());
         let record = lease
             .and_then(|lease| lease.annotations().get(labels::RECORD).cloned())
             .map(|text| serde_json::from_str::<Record>(&text).context("read the record"))

@@ -14,7 +14,7 @@ use crate::world::World;
 /// The wanted number of replicas.
 pub(super) async fn replicas(world: &World, namespace: &str, name: &str) -> Result<i32> {
     let deployment = world.api::<Deployment>(namespace).get(name).await.context("look at the controller")?;
-    Ok(deployment.spec.and_then(|spec| spec.replicas).unwrap_or(1))
+    Ok(deployment.spec.replicas.unwrap_or(1))
 }
 
 /// Scales the Deployment and waits for the result.
@@ -28,7 +28,7 @@ pub(super) async fn scale(world: &World, namespace: &str, name: &str, replicas: 
         return Ok(());
     }
     // The Deployment does not count pods that are being deleted, but they still work.
-    let labels = changed.spec.and_then(|spec| spec.selector.match_labels).unwrap_or_default();
+    let labels = changed.spec.selector.match_labels.unwrap_or_default();
     let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let (pods, of_it) = (world.api::<Pod>(namespace), ListParams::default().labels(&labels.join(",")));
     wait::until("the controller's pods are gone", HEAL, async || {

@@ -59,7 +59,7 @@ pub(super) async fn cut_from(world: &World, node: &str, unreachable: Unreachable
 async fn api_servers(world: &World) -> Result<Vec<String>> {
     let slice =
         world.api::<EndpointSlice>("default").get("kubernetes").await.context("look for the API server")?;
-    Ok(slice.endpoints.into_iter().flat_map(|endpoint| endpoint.addresses).collect())
+    Ok(slice.endpoints.into_iter().flatten().flat_map(|endpoint| endpoint.addresses).collect())
 }
 
 /// Limits the rate at which a node sends: enough for the clients of the tests, but packets queue when more comes at

@@ -60,8 +60,7 @@ impl Controller {
     /// The operator of Matriarch, wherever its chart is installed.
     pub(crate) async fn operator(world: &World) -> Result<Self> {
         let operator = find_operator(world).await?;
-        let container =
-            operator.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.containers.first());
+        let container = operator.spec.template.spec.as_ref().and_then(|pod| pod.containers.first());
         let program = container.and_then(|container| container.command.as_ref()?.first()).map(String::as_str);
         let program = program.unwrap_or("matriarch-operator");
         Ok(Self {

@@ -1,5 +1,7 @@
 //! A cluster is backed up to an S3 server, and another one is made from that.
 
+mod clones;
+mod continuity;
 mod drill;
 mod gap;
 mod history;
@@ -12,18 +14,23 @@ mod several_stores;
 pub(crate) mod speed;
 mod store;
 mod targets;
+mod volume;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use api::backups::StoredBackup;
 use api::conditions::types;
-use api::{BackupStatus, PostgresCluster};
+use api::{BackupStatus, PostgresBackup, PostgresCluster};
+use kube::api::PostParams;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, FORM, HEAL, merge};
-use crate::faults::exec;
+use crate::steps::{expect_condition, sql};
 use crate::wait;
 use crate::world::World;
+pub(crate) use clones::spare_leader;
+pub(crate) use continuity::continue_archive;
 pub(crate) use drill::drills;
 pub(crate) use gap::close_gap;
 pub(crate) use history::failovers;
@@ -34,6 +41,7 @@ pub(crate) use schedules::scheduled;
 pub(crate) use several_stores::use_three_stores;
 use store::backup;
 pub(crate) use targets::restore_targets;
+pub(crate) use volume::use_volume;
 
 /// For a backup of an empty database, after the pods are there.
 const BACKUP: Duration = Duration::from_secs(120);
@@ -128,27 +136,17 @@ async fn expect_rows(world: &World, copy: &Cluster, expected: &str) -> Result<()
     Ok(())
 }
 
-/// Waits until a condition of the present spec has this status and these words in its message, and prints it.
-async fn expect_condition(
-    world: &World,
-    cluster: &Cluster,
-    type_: &str,
-    status: &str,
-    words: &str,
-) -> Result<()> {
-    let clusters = world.api::<PostgresCluster>(&cluster.namespace);
-    let (message, _) = wait::until(&format!("{type_} is {status} with {words:?}"), HEAL, async || {
-        let object = clusters.get(&cluster.name).await?;
-        let conditions = object.status.unwrap_or_default().conditions;
-        let current = conditions
-            .iter()
-            .find(|it| it.type_ == type_ && it.observed_generation == object.metadata.generation);
-        let found = current.filter(|it| it.status == status && it.message.contains(words));
-        Ok(found.map(|it| it.message.clone()).ok_or_else(|| format!("{current:?}")))
+/// Creates a PostgresBackup, and waits until it is complete.
+async fn request_backup(world: &World, cluster: &Cluster, name: &str) -> Result<StoredBackup> {
+    let objects = world.api::<PostgresBackup>(&cluster.namespace);
+    let spec = serde_json::from_value(json!({"cluster": {"name": cluster.name}, "type": "full"}))?;
+    objects.create(&PostParams::default(), &PostgresBackup::new(name, spec)).await?;
+    let (backup, _) = wait::until("the backup that was asked for is complete", BACKUP, async || {
+        let status = objects.get(name).await?.status.unwrap_or_default();
+        Ok(status.backup.clone().ok_or_else(|| format!("{status:?}")))
     })
     .await?;
-    world.say(format!("{type_}={status}: {message}"));
-    Ok(())
+    Ok(backup)
 }
 
 /// Waits until the first backup is complete.
@@ -162,21 +160,4 @@ async fn backed_up(world: &World, cluster: &Cluster) -> Result<BackupStatus> {
     })
     .await?;
     Ok(status)
-}
-
-/// Runs a statement as superuser in the application's database.
-async fn sql(world: &World, cluster: &Cluster, statement: &str) -> Result<String> {
-    let leader = cluster.look(world).await?.leader().context("nobody leads")?.to_owned();
-    let command = [
-        "psql",
-        "--username=postgres",
-        "--dbname=app",
-        "--no-psqlrc",
-        "--quiet",
-        "--tuples-only",
-        "--no-align",
-        "--command",
-        statement,
-    ];
-    exec(world, &cluster.namespace, &leader, &command).await
 }

@@ -3,6 +3,8 @@
 //! Turned red by: definitions or databases that go with the release, an operator that looks beyond its namespaces, one
 //! that needs cluster-wide rights for its own namespaces.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::Api;
@@ -11,7 +13,7 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use crate::client::gaps;
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::cluster::{Cluster, FORM, HEAL, merge, report_duration};
 use crate::judge;
 use crate::scenarios::control::{find_operator, start_times};
 use crate::scenarios::failover::{HANG, start_bystander};
@@ -26,18 +28,15 @@ pub(crate) async fn comes_and_goes(world: &World) -> Result<()> {
     let before = cluster.whole(world, 3, FORM).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     let began = start_times(world, &cluster, &client).await?;
-    let namespace = find_operator(world).await?.namespace().context("the operator has no namespace")?;
-    let text =
-        world.rig(&["helm", "get", "values", RELEASE, "--namespace", &namespace, "--output", "json"]).await?;
-    let values: Value = serde_json::from_str(&text).context("read the release's values")?;
+    let release = Release::read(world).await?;
 
     let since = now();
     world
-        .rig(&["helm", "uninstall", RELEASE, "--namespace", &namespace, "--wait", "--timeout", "60s"])
+        .rig(&["helm", "uninstall", RELEASE, "--namespace", &release.namespace, "--wait", "--timeout", "60s"])
         .await?;
-    let outcome = check_without_operator(world, &cluster, &namespace, &values).await;
+    let outcome = check_without_operator(world, &cluster, &release).await;
     // Even after a failure the other scenarios need the operator as it was.
-    install(world, &namespace, &values).await?;
+    release.restore(world).await?;
     let other = outcome?;
     other.whole(world, 3, FORM).await?;
     world.say("installed for all namespaces again: the other cluster forms");
@@ -56,12 +55,7 @@ pub(crate) async fn comes_and_goes(world: &World) -> Result<()> {
 
 /// Checks a cluster without an operator, then with one for its namespace only. Returns a cluster in another namespace,
 /// which that operator must ignore.
-async fn check_without_operator(
-    world: &World,
-    cluster: &Cluster,
-    namespace: &str,
-    values: &Value,
-) -> Result<Cluster> {
+async fn check_without_operator(world: &World, cluster: &Cluster, release: &Release) -> Result<Cluster> {
     let seen = cluster.look(world).await?;
     ensure!(
         seen.cluster.is_some() && seen.members.len() == 3,
@@ -69,9 +63,7 @@ async fn check_without_operator(
     );
     world.say("uninstalled: definitions and databases stay");
 
-    let mut narrow = values.clone();
-    crate::cluster::merge(&mut narrow, &json!({"watchNamespaces": [cluster.namespace]}));
-    install(world, namespace, &narrow).await?;
+    release.install(world, &world.tree, &json!({"watchNamespaces": [cluster.namespace]})).await?;
     let bindings: Api<ClusterRoleBinding> = Api::all(world.client.clone());
     let bindings =
         bindings.list(&ListParams::default().labels("app.kubernetes.io/name=matriarch-operator")).await?;
@@ -99,24 +91,35 @@ async fn check_without_operator(
     Ok(other)
 }
 
-async fn install(world: &World, namespace: &str, values: &Value) -> Result<()> {
-    let chart = world.tree.join("charts/matriarch-operator");
-    let file = tempfile::NamedTempFile::new().context("make a file for the values")?;
-    std::fs::write(file.path(), values.to_string()).context("write the values")?;
-    let (chart, file) = (chart.display().to_string(), file.path().display().to_string());
-    let arguments = [
-        "helm",
-        "upgrade",
-        "--install",
-        RELEASE,
-        &chart,
-        "--namespace",
-        namespace,
-        "--wait",
-        "--timeout",
-        "120s",
-        "--values",
-        &file,
-    ];
-    world.rig(&arguments).await.map(drop)
+/// The operator's Helm release, as it was when a scenario began.
+pub(super) struct Release {
+    namespace: String,
+    values: Value,
+}
+
+impl Release {
+    pub(super) async fn read(world: &World) -> Result<Self> {
+        let namespace = find_operator(world).await?.namespace().context("the operator has no namespace")?;
+        let text = world
+            .rig(&["helm", "get", "values", RELEASE, "--namespace", &namespace, "--output=json"])
+            .await?;
+        Ok(Self { namespace, values: serde_json::from_str(&text).context("read the release's values")? })
+    }
+
+    pub(super) async fn restore(&self, world: &World) -> Result<()> {
+        self.install(world, &world.tree, &json!({})).await
+    }
+
+    /// Installs or upgrades the chart of this tree, with a merge patch over the values.
+    pub(super) async fn install(&self, world: &World, tree: &Path, change: &Value) -> Result<()> {
+        let mut values = self.values.clone();
+        merge(&mut values, change);
+        let file = tempfile::NamedTempFile::new().context("make a file for the values")?;
+        std::fs::write(file.path(), values.to_string()).context("write the values")?;
+        let chart = tree.join("charts/matriarch-operator").display().to_string();
+        let values = format!("--values={}", file.path().display());
+        let upgrade =
+            ["helm", "upgrade", "--install", RELEASE, &chart, "-n", &self.namespace, "--wait", &values];
+        world.rig(&upgrade).await.map(drop)
+    }
 }

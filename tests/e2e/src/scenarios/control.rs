@@ -24,7 +24,7 @@ pub(crate) async fn operator_down(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.whole(world, 3, FORM).await?;
     let operator = find_operator(world).await?;
-    let replicas = operator.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(2);
+    let replicas = operator.spec.replicas.unwrap_or(2);
     scale(world, &operator, 0).await?;
     let outcome = failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await;
     scale(world, &operator, replicas).await?;
@@ -76,8 +76,10 @@ pub(crate) async fn operator_upgraded(world: &World) -> Result<()> {
     let operator = find_operator(world).await?;
     let container = operator
         .spec
+        .template
+        .spec
         .as_ref()
-        .and_then(|spec| spec.template.spec.as_ref()?.containers.first())
+        .and_then(|pod| pod.containers.first())
         .context("the operator has no container")?;
     let (name, old) = (container.name.clone(), container.image.clone().context("the operator has no image")?);
     let new = format!("rig.test/matriarch:e2e-{}", world.next_number());
@@ -162,7 +164,7 @@ pub(crate) async fn wait_for_rollout(
 ) -> Result<()> {
     wait::until("the operator is rolled out", HEAL, async || {
         let deployment = api.get(name).await?;
-        let wanted = deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+        let wanted = deployment.spec.replicas.unwrap_or(1);
         let status = deployment.status.clone().unwrap_or_default();
         let done = status.observed_generation >= generation
             && status.replicas.unwrap_or(0) == wanted

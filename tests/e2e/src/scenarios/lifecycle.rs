@@ -1,4 +1,4 @@
-//! Members are added and removed, and a single member restarts.
+//! Members are added and removed, a cluster stops and starts, and a single member restarts.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use crate::judge;
 use crate::object_history::{Endpoint, ObjectHistory, Stale};
 use crate::scenarios::failover::{HANG, leader_change, make_leader};
 use crate::snapshot::Snapshot;
+use crate::steps::expect_condition;
 use crate::wait;
 use crate::world::{World, now};
 
@@ -64,15 +65,42 @@ pub(crate) async fn scaling(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Stops a cluster under load while its third member leads, and starts it with one member and then with three.
+pub(crate) async fn stop_and_start(world: &World, when_short: &str) -> Result<()> {
+    let namespace = world.namespace("stop").await?;
+    let change =
+        json!({"spec": {"durability": {"whenShort": when_short}, "failover": {"priorities": {"pg-2": 10}}}});
+    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
+    make_leader(world, &cluster, "pg-2", 3).await?;
+    let client = Client::start(world, &cluster, &ClientOptions::default()).await?;
+    request_instances(world, &cluster, 0).await?;
+    expect_condition(world, &cluster, "Ready", "False", "spec.instances is 0").await?;
+    let seen = cluster.look(world).await?;
+    let leader = seen.record.as_ref().and_then(|record| record.leader.as_ref());
+    ensure!(leader.is_some_and(|it| it.name.0 == "pg-0" && it.stopped), "pg-0 did not stop last: {seen}");
+    for instances in [1, 3] {
+        request_instances(world, &cluster, instances).await?;
+        cluster.whole(world, instances, HEAL).await?;
+        client.wait_until_resumed(world, now()).await?;
+    }
+    client.finish(world, &cluster).await?;
+    world.remove_namespace(&namespace).await
+}
+
+async fn request_instances(world: &World, cluster: &Cluster, instances: usize) -> Result<()> {
+    let (api, scale) =
+        (clusters(world, &cluster.namespace), Patch::Merge(json!({"spec": {"replicas": instances}})));
+    api.patch_scale(&cluster.name, &PatchParams::default(), &scale)
+        .await
+        .map(drop)
+        .context("scale the cluster")
+}
+
 /// Scales the cluster like `kubectl scale`, and waits until everything names the same primary.
 async fn scale(world: &World, cluster: &Cluster, client: &Client, instances: usize) -> Result<()> {
     let since = now();
     let start = Instant::now();
-    let scale = json!({"spec": {"replicas": instances}});
-    clusters(world, &cluster.namespace)
-        .patch_scale(&cluster.name, &PatchParams::default(), &Patch::Merge(&scale))
-        .await
-        .context("scale the cluster")?;
+    request_instances(world, cluster, instances).await?;
     let seen = judge::wait_for_one_primary(world, cluster, client, instances, HEAL).await?;
     let (text, longest) = gaps(&client.summary(world, Some(since)).await?);
     world.say(format!("{instances} members after {:.1} s; gap {text}", start.elapsed().as_secs_f64()));
@@ -176,5 +204,25 @@ pub(crate) async fn single(world: &World) -> Result<()> {
         "other data"
     );
     client.finish(world, &cluster).await?;
+    world.remove_namespace(&namespace).await
+}
+
+/// `kubectl diff` finds no drift, as GitOps tools need it, and `kubectl rollout restart` replaces every member.
+pub(crate) async fn use_kubectl(world: &World) -> Result<()> {
+    let namespace = world.namespace("kubectl").await?;
+    let kubectl = async |words: &[&str]| world.rig(&[&["kubectl", "-n", &namespace], words].concat()).await;
+    let manifest = format!("--filename={}", world.tree.join("examples/minimal.yaml").display());
+    kubectl(&["apply", &manifest]).await?;
+    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &json!({})).await?;
+    let before = cluster.whole(world, 3, FORM).await?;
+    kubectl(&["diff", &manifest]).await?;
+    kubectl(&["diff", "--server-side", &manifest]).await?;
+    kubectl(&["rollout", "restart", "statefulset/pg"]).await?;
+    wait::until("every pod is replaced", HEAL, async || {
+        let seen = cluster.look(world).await?;
+        let is_new = seen.members.iter().all(|now| before.members.iter().all(|old| old.uid != now.uid));
+        wait::when(is_new && seen.deficiency(3).is_none(), || seen.to_string())
+    })
+    .await?;
     world.remove_namespace(&namespace).await
 }

@@ -1,11 +1,13 @@
-//! A member returns that needs WAL which the leader has removed.
+//! What members keep for each other: WAL for one that is away, and dead rows for queries on standbys.
 
 use anyhow::{Result, ensure};
 use api::names;
 use serde_json::json;
 
 use crate::cluster::{Cluster, FORM, HEAL};
-use crate::faults::exec;
+use crate::faults::Fault;
+use crate::scenarios::failover::run_fault_on;
+use crate::steps::{sql, sql_on};
 use crate::wait;
 use crate::world::World;
 
@@ -30,7 +32,7 @@ pub(crate) async fn scaled_again(world: &World) -> Result<()> {
     let leader = alone.leader_pod()?.name.clone();
     let table = format!("create table written as select generate_series(1, {ROWS}) as i");
     for statement in [table.as_str(), OTHER_WAL, "checkpoint", OTHER_WAL, "checkpoint"] {
-        sql(world, &cluster, &leader, statement).await?;
+        sql_on(world, &cluster, &leader, statement).await?;
     }
     cluster.patch(world, &json!({"spec": {"instances": 2}})).await?;
 
@@ -40,7 +42,7 @@ pub(crate) async fn scaled_again(world: &World) -> Result<()> {
         if !seen.member(&back).is_some_and(|member| member.ready) {
             return Ok(Err(format!("{seen}, {:?}", seen.condition("Degraded"))));
         }
-        Ok(Ok(sql(world, &cluster, &back, "select count(*) from written").await))
+        Ok(Ok(sql_on(world, &cluster, &back, "select count(*) from written").await))
     })
     .await?;
     let rows = told?;
@@ -49,16 +51,24 @@ pub(crate) async fn scaled_again(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-async fn sql(world: &World, cluster: &Cluster, pod: &str, statement: &str) -> Result<String> {
-    let command = [
-        "psql",
-        "--username=postgres",
-        "--dbname=app",
-        "--no-psqlrc",
-        "--tuples-only",
-        "--no-align",
-        "--command",
-        statement,
-    ];
-    Ok(exec(world, &cluster.namespace, pod, &command).await?.trim().to_owned())
+/// Turned red by: slots on a former leader that keep an old `xmin`, which its feedback passes to the new leader.
+pub(crate) async fn vacuum_after_switchover(world: &World) -> Result<()> {
+    let namespace = world.namespace("vacuum").await?;
+    let change = json!({"spec": {"postgres": {"parameters": {"hot_standby_feedback": "on"}}}});
+    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
+    cluster.whole(world, 3, FORM).await?;
+    wait::until("the slots have an xmin", HEAL, async || {
+        let slots = sql(world, &cluster, "SELECT count(xmin) FROM pg_replication_slots").await?;
+        wait::when(slots == "2", || slots.clone())
+    })
+    .await?;
+    run_fault_on(world, &cluster, Fault::Delete, 3).await?;
+    sql(world, &cluster, "CREATE TABLE dead AS SELECT generate_series(1, 1000); DELETE FROM dead").await?;
+    wait::until("VACUUM removes the dead rows", HEAL, async || {
+        sql(world, &cluster, "VACUUM dead").await?;
+        let size = sql(world, &cluster, "SELECT pg_relation_size('dead')").await?;
+        wait::when(size == "0", || format!("{size} bytes"))
+    })
+    .await?;
+    world.remove_namespace(&namespace).await
 }

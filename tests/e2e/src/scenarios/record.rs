@@ -43,7 +43,7 @@ pub(crate) async fn restored_by_hand(world: &World) -> Result<()> {
     let before = cluster.whole(world, 3, FORM).await?;
     let client = failover::start_bystander(world, &cluster, &before).await?;
     let operator = control::find_operator(world).await?;
-    let replicas = operator.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(2);
+    let replicas = operator.spec.replicas.unwrap_or(2);
     control::scale(world, &operator, 0).await?;
     let since = now();
     let restored = async {

@@ -9,10 +9,9 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use serde_json::json;
 
 use crate::client::{Client, ClientOptions};
-use crate::cluster::{Cluster, FORM, HEAL, clusters};
+use crate::cluster::{Cluster, FORM, HEAL};
 use crate::scenarios::failover::make_leader;
 use crate::snapshot::Snapshot;
-use crate::wait;
 use crate::{judge, world::World};
 
 /// Turned red by: an owner reference on the Lease or a kept Secret, initdb where claims hold data, a first member that is
@@ -30,14 +29,7 @@ pub(crate) async fn adopted(world: &World) -> Result<()> {
     client.stop(world).await?;
     let kept = passwords(world, &cluster).await?;
 
-    cluster.delete(world).await?;
-    wait::until("the cluster and its pods are gone", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        let gone =
-            seen.members.is_empty() && clusters(world, &namespace).get_opt(&cluster.name).await?.is_none();
-        wait::when(gone, || seen.to_string())
-    })
-    .await?;
+    cluster.delete_and_wait(world).await?;
     let claims = world.api::<PersistentVolumeClaim>(&namespace);
     for ordinal in 0..3 {
         let claim = names::data_claim(&names::pod(&cluster.name, ordinal));

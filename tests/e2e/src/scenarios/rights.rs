@@ -42,7 +42,8 @@ pub(crate) async fn member_token(world: &World) -> Result<()> {
         .context("no token")?
         .token;
     let mut config = world.config.clone();
-    config.auth_info = AuthInfo { token: Some(token.into()), ..AuthInfo::default() };
+    config.auth_info =
+        AuthInfo { token: Some(token.context("no token was issued")?.into()), ..AuthInfo::default() };
     let member = kube::Client::try_from(config)?;
     let pods: Api<Pod> = Api::namespaced(member.clone(), namespace);
     let leases: Api<Lease> = Api::namespaced(member.clone(), namespace);

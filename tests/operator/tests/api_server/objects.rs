@@ -179,7 +179,7 @@ async fn rights(world: &World, cluster: &PostgresCluster, write: &str, read: &st
 async fn stateful_set(world: &World, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let set: StatefulSet = world.api().get(&names::stateful_set(&name)).await.unwrap();
-    let spec = set.spec.unwrap();
+    let spec = set.spec;
     assert_eq!(spec.replicas, Some(cluster.spec.instances));
     assert_eq!(spec.pod_management_policy.as_deref(), Some("Parallel"));
     assert_eq!(spec.update_strategy.unwrap().type_.as_deref(), Some("OnDelete"));

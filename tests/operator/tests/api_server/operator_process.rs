@@ -34,7 +34,7 @@ pub(crate) fn defaults() -> Defaults {
         major: 17,
         agent_image: "registry.test/matriarch:1".to_owned(),
         allow_host_access: false,
-        image_pull_secrets: Vec::new(),
+        platform: operator::config::Platform::default(),
     }
 }
 
@@ -64,7 +64,7 @@ impl Operator {
             let calls = ClientBuilder::try_from(for_calls(config.clone(), CALL)).unwrap();
             let calls = Calls::new(calls.with_layer(&traffic).build(), CALL);
             let watches = ClientBuilder::try_from(for_watches(config)).unwrap().with_layer(&traffic).build();
-            let controller = operator::watches::build_controller(&watches, Some(&world.namespace), 4);
+            let controller = operator::watches::build_controller(&watches, Some(&world.namespace));
             let context = context(calls, defaults);
             runtime.spawn(controller.run(reconcile, handle_error, context).for_each(|_| async {}));
         }
@@ -110,6 +110,7 @@ impl Drop for Operator {
 /// What reconciliations need, for one that is called by a test itself.
 pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<Context> {
     Arc::new(Context {
+        turns: tokio::sync::Semaphore::new(4),
         events: EventRecorder::new(calls.clone(), "matriarch-operator", "under-test"),
         applier: Applier::new(calls),
         operator_pods: OperatorPods {

@@ -4,6 +4,7 @@
 //! directory stays until then, so that this member can start it again if the leader is lost meanwhile. WAL that the
 //! leader may lack is never removed but set aside (§4 step 10).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -14,6 +15,7 @@ use postgres::command::basebackup::{
 };
 use postgres::command::controldata;
 
+use super::clone_from_backup::find_source;
 use super::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::driver::context::Context;
 
@@ -40,7 +42,7 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     ensure!(empty, "this volume is not empty");
     // The promise shows that no directory here was ever complete, so nothing of value is removed.
     remove_replaced(&context.layout).await?;
-    fetch_copy(context, from).await?;
+    fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
     install_copy(context, &record, identifier).await
 }
@@ -57,13 +59,13 @@ pub(super) async fn replace_by_clone(
     if !has_room {
         remove_before_clone(context, &record, diverged).await?;
     }
-    match fetch_copy(context, from).await {
+    match fetch_copy(context, &record, from).await {
         Err(error) if has_room && lacks_space(&error) => {
             tracing::info!(%error, "the volume has no room for two copies: the older one is removed first");
             // The attempt may have taken hours, in which the leader may have been lost.
             record = ensure_replaceable(context, from).await?;
             remove_before_clone(context, &record, diverged).await?;
-            fetch_copy(context, from).await?;
+            fetch_copy(context, &record, from).await?;
         }
         other => other?,
     }
@@ -118,8 +120,26 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
     Ok(())
 }
 
-/// Copies the leader's directory beside the place of this member's.
-async fn fetch_copy(context: &Context, from: &Upstream) -> Result<(), anyhow::Error> {
+/// Makes a copy beside the place of this member's directory, from a backup or from the leader. If the one fails, the
+/// other is tried.
+async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
+    let Some(source) = Box::pin(find_source(context, record, from)).await else {
+        return copy_leader(context, from).await;
+    };
+    // If this member needs another clone, the first one may have been too far behind to catch up.
+    if source.is_preferred && !context.archiving.has_cloned.swap(true, Ordering::Relaxed) {
+        return if source.try_fetch(context, record, from).await? {
+            Ok(())
+        } else {
+            copy_leader(context, from).await
+        };
+    }
+    let Err(error) = copy_leader(context, from).await else { return Ok(()) };
+    tracing::warn!(error = format!("{error:#}"), "cannot clone the leader");
+    if !lacks_space(&error) && source.try_fetch(context, record, from).await? { Ok(()) } else { Err(error) }
+}
+
+async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     let (binaries, upstream) = (context.binaries()?, context.upstream(from)?);
     let incarnation = context.promise.get().incarnation;
     let note = |done, total| context.act_progress.note("cloning", done, total);

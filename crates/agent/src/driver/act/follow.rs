@@ -53,7 +53,7 @@ async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result
             && seen.streaming
         {
             ensure!(
-                seen.upstream_host.as_deref() == Some(context.config.host_of(&upstream.member.name).as_str()),
+                seen.upstream_host == Some(context.upstream(upstream)?.server_name),
                 "it streams from {:?} instead of {}",
                 seen.upstream_host,
                 upstream.member,

@@ -6,7 +6,6 @@
 mod plan;
 mod recovery;
 
-use std::os::unix::fs::DirBuilderExt;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -20,6 +19,7 @@ use kubernetes::FieldManager;
 use postgres::binaries::Binaries;
 use postgres::durable;
 
+use super::clone_from_backup::restore_files;
 use crate::clock;
 use crate::driver::archiving::open;
 use crate::driver::context::Context;
@@ -49,17 +49,10 @@ pub(super) async fn restore(
     tracing::info!(backup = plan.backup, timeline = plan.timeline, "restoring");
 
     let (fresh, target) = (context.layout.unfinished_data(), context.layout.data());
-    let made = fresh.clone();
-    let prepared = tokio::task::spawn_blocking(move || {
-        durable::remove_tree(&made)?;
-        std::fs::DirBuilder::new().mode(0o700).create(&made)?;
-        anyhow::Ok(())
-    });
-    prepared.await??;
-    source.restore(&plan.backup, &fresh).await?;
+    restore_files(context, &source, &plan.backup).await?;
     tokio::task::spawn_blocking(move || durable::rename(&fresh, &target)).await??;
 
-    match recovery::recover(context, binaries, &source, &plan).await {
+    match recovery::recover(context, binaries, &source, &plan, !restore.skip_verification).await {
         Ok(end) => {
             tracing::info!(lsn = %end.lsn, last_commit = end.last_commit, "restored");
             report(context, wanted, &end).await;
@@ -99,7 +92,7 @@ async fn await_archive(restore: &Restore) {
 /// Opens the repository at the cluster to restore.
 async fn source(context: &Context, wanted: &MemberSettings, from: &Restore) -> anyhow::Result<PgBackRest> {
     let backup = wanted.backup.as_ref().context("spec.backup is missing")?;
-    let name = &from.repository;
+    let name = from.repository.as_ref().context("bootstrap.restore names no repository")?;
     let repository = backup.repositories.iter().find(|repository| repository.name == *name);
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {

@@ -7,11 +7,12 @@ use anyhow::Context as _;
 use api::RepositoryStatus;
 use api::backups::{BackupRequest, FailedBackup};
 use backup::{Info, PgBackRest, Retention};
-use ha::Timeline;
+use ha::{MemberName, Timeline};
 use jiff::Timestamp;
 use postgres::timeline_history::History;
 
 use super::due::{self, Due, REQUEST};
+use super::standby::{self, STANDBY};
 use super::{gaps, report, repository};
 use crate::driver::archive_state::destination::{Destination, PROBLEM};
 use crate::driver::cluster_config::ClusterConfig;
@@ -76,7 +77,7 @@ async fn take_step(
     destination: &Destination,
     timeline: Timeline,
 ) -> anyhow::Result<Duration> {
-    let repository = repository::open_own(context, destination, "backup").await?;
+    let repository = repository::open_own(context, destination, "backup", None).await?;
     let info = repository.info().await?;
     let has_gap = gaps::review(context, destination, &info);
     let (history, size) = (History::load(&context.layout.wal(), timeline)?, context.segment_size().await?);
@@ -131,9 +132,8 @@ async fn back_up(
     destination.state().status.running = Some(report::running(due, None));
     let Due { kind, request } = due;
     tracing::info!(repository = destination.name(), ?kind, request, "a backup begins");
-    let annotation = request.as_deref().map(|uid| (REQUEST, uid));
     let made = tokio::select! {
-        made = repository.back_up(*kind, annotation) => made.map_err(anyhow::Error::from),
+        made = Box::pin(copy_files(context, destination, due)) => made,
         error = wait_until_futile(context, destination) => Err(error),
         () = follow_progress(destination, repository, due) => Ok(()),
     };
@@ -149,6 +149,34 @@ async fn back_up(
     }
     tracing::info!(repository = destination.name(), ?kind, "a backup is complete");
     Ok(())
+}
+
+/// Tries a standby first, if the spec asks for that. A backup from the leader is better than none.
+async fn copy_files(context: &Context, destination: &Destination, due: &Due) -> anyhow::Result<()> {
+    let earlier = destination.state().status.backups.clone().unwrap_or_default();
+    if let Some(member) = standby::choose(context, &earlier) {
+        let Err(error) = run_backup(context, destination, due, Some(&member)).await else { return Ok(()) };
+        tracing::warn!(%member, error = format!("{error:#}"), "the backup of a standby has failed, so the leader's files are read");
+    }
+    run_backup(context, destination, due, None).await
+}
+
+async fn run_backup(
+    context: &Context,
+    destination: &Destination,
+    due: &Due,
+    from: Option<&MemberName>,
+) -> anyhow::Result<()> {
+    let mut annotations = Vec::from_iter(due.request.as_deref().map(|uid| (REQUEST, uid)));
+    let mut server = None;
+    if let Some(member) = from {
+        annotations.push((STANDBY, &member.0));
+        server = Some(standby::server_of(context, member).await?);
+    }
+    Ok(repository::open_own(context, destination, "backup", server)
+        .await?
+        .back_up(due.kind, &annotations)
+        .await?)
 }
 
 /// Returns when the running backup will not get its WAL. pgBackRest would copy everything before it found that out, and

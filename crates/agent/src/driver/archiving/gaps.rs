@@ -37,8 +37,7 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let gaps = context.archiving.gaps().clone();
-        if gaps != stored {
-            store(&context).await;
+        if gaps != stored && store(&context).await {
             stored = gaps;
         }
     }
@@ -46,7 +45,7 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
 
 /// Whether a former leader completed this backup after the point at which `history` left its timeline. The surviving WAL
 /// cannot be replayed on it, so another backup is needed, as after a gap (B7).
-pub(super) fn is_abandoned(backup: &Backup, history: &History, size: SegmentSize) -> bool {
+pub(in crate::driver) fn is_abandoned(backup: &Backup, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
     timeline != history.timeline && history.fork_of(timeline).is_none_or(|fork| fork < end)
@@ -88,12 +87,14 @@ fn extend(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// A failure is only logged, because WAL must also be dropped when the volume is full.
-async fn store(context: &Context) {
+/// Returns whether the gaps are stored. A failure is only logged, because WAL must also be dropped when the volume is full.
+async fn store(context: &Context) -> bool {
     let (file, gaps) = (file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {
         tracing::warn!(error = format!("{error:#}"), "cannot store the gaps of the archive");
+        return false;
     }
+    true
 }
 
 fn file(context: &Context) -> DurableFile<Gaps> {

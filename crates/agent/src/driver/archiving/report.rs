@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::due::{Due, request_of};
+use super::standby::STANDBY;
 
 /// Brings the status up to date with what the repository has, between two backups.
 pub(super) fn describe(info: &Info, status: &mut RepositoryStatus) {
@@ -45,6 +46,7 @@ fn stored(backup: &Backup) -> Option<StoredBackup> {
         first_segment: backup.archive.start.clone(),
         last_segment: backup.archive.stop.clone(),
         damaged: backup.error == Some(true),
+        standby: backup.annotation.as_ref().and_then(|all| all.get(STANDBY)).cloned(),
         request: request_of(backup).cloned(),
     })
 }

@@ -6,7 +6,8 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use api::Repository;
 use api::backup_keys as keys;
-use backup::{Azure, AzureKey, Gcs, PgBackRest, S3, Secret, Server, Store};
+use api::names::{self, paths, ports};
+use backup::{Azure, AzureKey, Gcs, Identity, PgBackRest, Remote, S3, Secret, Server, Store};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
 
@@ -22,9 +23,11 @@ pub(super) async fn open_own(
     context: &Context,
     destination: &Destination,
     task: &str,
+    standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
     let (settings, subdirectory) = (context.settings()?, format!("{task}-{}", destination.name()));
-    open(context, &destination.repository, Some(&settings.cluster.identity), &subdirectory).await
+    let repository = read(context, &destination.repository, Some(&settings.cluster.identity)).await?;
+    configure(context, repository, &subdirectory, standby).await
 }
 
 /// Opens the directory of `cluster` in a repository, or without one the directory above all clusters. The configuration
@@ -35,9 +38,18 @@ pub(in crate::driver) async fn open(
     cluster: Option<&str>,
     subdirectory: &str,
 ) -> anyhow::Result<PgBackRest> {
+    configure(context, read(context, repository, cluster).await?, subdirectory, None).await
+}
+
+async fn configure(
+    context: &Context,
+    repository: backup::Repository,
+    subdirectory: &str,
+    standby: Option<Remote>,
+) -> anyhow::Result<PgBackRest> {
     let installation = context.archiving.installation.as_ref().context("this pod has no pgBackRest")?;
-    let repository = read(context, repository, cluster).await?;
     let server = Server {
+        standby,
         data: context.layout.data(),
         socket: context.layout.socket_directory().to_owned(),
         port: context.layout.port(),
@@ -60,20 +72,41 @@ async fn read(
     let store =
         repository.store().context("this agent does not know this kind of store: update its image")?;
     let access = store.access();
-    let credentials = SecretData::read(context, &access.credentials_secret).await?;
-    let authority = match &access.ca_secret {
+    let credentials = store.credentials_secret(&context.config.cluster);
+    let credentials = SecretData::read(context, &credentials).await?;
+    let authority = match access.and_then(|access| access.ca_secret.as_ref()) {
         Some(name) => Some(SecretData::read(context, name).await?.text(keys::AUTHORITY)?.to_owned()),
         None => None,
     };
     let encryption = repository.encryption_secret.as_ref().context("no encryptionSecret is named")?;
     let passphrase = Secret::new(SecretData::read(context, encryption).await?.text(keys::PASSPHRASE)?);
-    let path = path(access.prefix.as_deref(), cluster);
-    Ok(backup::Repository { store: with_credentials(store, &credentials)?, path, passphrase, authority })
+    let path =
+        path(access.map_or(Some(paths::REPOSITORY_CLUSTERS), |access| access.prefix.as_deref()), cluster);
+    Ok(backup::Repository {
+        store: with_credentials(store, &credentials, &context.config.namespace)?,
+        path,
+        passphrase,
+        authority,
+    })
 }
 
-fn with_credentials(store: api::Store<'_>, credentials: &SecretData<'_>) -> anyhow::Result<Store> {
+fn with_credentials(
+    store: api::Store<'_>,
+    credentials: &SecretData<'_>,
+    namespace: &str,
+) -> anyhow::Result<Store> {
     let secret = |key| credentials.text(key).map(Secret::new);
     Ok(match store {
+        // The Service has the name of the Secret.
+        api::Store::Volume(_) => Store::Host(Remote {
+            host: names::service_host(credentials.name, namespace),
+            port: ports::BACKUP,
+            identity: Identity {
+                certificate: credentials.text("tls.crt")?.to_owned(),
+                key: secret("tls.key")?,
+                authority: credentials.text(keys::AUTHORITY)?.to_owned(),
+            },
+        }),
         api::Store::S3(s3) => Store::S3(S3 {
             bucket: s3.bucket.clone(),
             endpoint: s3.endpoint.clone(),

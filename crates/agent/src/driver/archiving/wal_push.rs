@@ -85,7 +85,7 @@ impl Pusher<'_> {
 
     /// Prepares the repository, and finds out where its archive ends.
     async fn connect(&self) -> anyhow::Result<PgBackRest> {
-        let repository = repository::open_own(self.context, self.destination, "archive").await?;
+        let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
         // PostgreSQL offers a history file only once. A repository that is added later cannot be restored without it.

@@ -10,7 +10,7 @@ use crate::peers::ChannelOptions;
 use crate::samples::{assert_kept, read, samples, text};
 
 /// A channel that talks to nobody.
-async fn channel() -> Channel {
+fn channel() -> Channel {
     let options = ChannelOptions {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         member: ha::MemberName("orders-0".to_owned()),
@@ -20,7 +20,7 @@ async fn channel() -> Channel {
         port: 0,
         live_port: None,
     };
-    Channel::bind(options).await.unwrap()
+    Channel::bind(options).unwrap()
 }
 
 /// Where released versions kept something beside the promise.
@@ -60,7 +60,7 @@ async fn kept_settings_and_certificates_are_used() {
                 known: watch::Sender::new(ClusterConfig::default()),
                 places: places.clone(),
             };
-            files.load_copies(&channel().await).await;
+            files.load_copies(&channel()).await;
             let known = files.get();
             assert!(known.settings.is_some() && known.settings_refused.is_none());
             assert!(known.server_ready && known.client_ready && known.acknowledgement.is_some());
@@ -78,7 +78,7 @@ async fn a_key_that_could_not_be_copied_stays_where_it_was() {
     std::fs::write(places.kept_path("peer.json"), "half").unwrap();
     let files =
         ClusterConfigWatch { known: watch::Sender::new(ClusterConfig::default()), places: places.clone() };
-    files.load_copies(&channel().await).await;
+    files.load_copies(&channel()).await;
     assert!(places.kept_path("peer.json").exists());
 }
 

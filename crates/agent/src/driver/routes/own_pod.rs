@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use api::settings::ServiceSettings;
 use ha::Boot;
-use kubernetes::endpoint_slices::Target;
+use kubernetes::endpoint_slices::{IpFamily, SliceState, Target};
 
 #[derive(Debug, Clone)]
 pub(super) struct OwnPod {
@@ -11,18 +12,28 @@ pub(super) struct OwnPod {
     pub(super) namespace: String,
     pub(super) pod: String,
     pub(super) pod_uid: String,
-    pub(super) address: IpAddr,
+    pub(super) addresses: Vec<IpAddr>,
     pub(super) node: String,
     pub(super) boot: Boot,
 }
 
 impl OwnPod {
+    /// The IP families of the Services in which this pod has an address.
+    pub(super) fn families(&self, services: &ServiceSettings) -> Vec<IpFamily> {
+        let own = self.addresses.iter().map(IpFamily::of);
+        own.filter(|family| services.families.iter().any(|name| name == family.as_str())).collect()
+    }
+
+    pub(super) fn is_only_target(&self, slice: &SliceState) -> bool {
+        slice.points_only_at(&self.pod_uid, &self.addresses)
+    }
+
     /// This pod as an endpoint of a slice.
     pub(super) fn target(&self) -> Target {
         Target {
             pod: self.pod.clone(),
             uid: self.pod_uid.clone(),
-            addresses: vec![self.address],
+            addresses: self.addresses.clone(),
             node: self.node.clone(),
             zone: None,
         }

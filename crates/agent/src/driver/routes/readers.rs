@@ -4,13 +4,14 @@
 //! the slice. Must never write because of a watch event that is older than its own last write. Proved by the tests
 //! below and by the end-to-end scenario `objects`.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use ha::{Epoch, Instant};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kubernetes::endpoint_slices::{IpFamily, SliceState, Target, slice_name};
-use kubernetes::watch::{Lookup, Watch};
+use kubernetes::endpoint_slices::{IpFamily, SliceState, Target};
+use kubernetes::watch::Lookup;
+
+use super::slice_watches::SliceWatches;
 
 /// How long a set of readers must be the same before it is written, and how long a watch may lag behind our own write.
 const DEBOUNCE: Duration = Duration::from_secs(1);
@@ -18,7 +19,7 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 /// The readers of one Service.
 #[derive(Default)]
 pub(super) struct ReadersSlice {
-    watch: Option<(String, Watch<EndpointSlice>)>,
+    pub(super) watches: SliceWatches,
     wanted: (Vec<Target>, Instant),
     written: Option<WrittenReaders>,
 }
@@ -31,27 +32,11 @@ struct WrittenReaders {
 }
 
 impl ReadersSlice {
-    /// Watches the slice of this Service in place of any other.
-    pub(super) fn watch(&mut self, client: &kube::Client, namespace: &str, service: &str, own: &IpAddr) {
-        let name = slice_name(service, IpFamily::of(own));
-        if self.watch.as_ref().is_none_or(|(watched, _)| *watched != name) {
-            self.watch = Some((name.clone(), Watch::named(client.clone(), namespace, &name)));
-        }
-    }
-
     /// The readers to write now, if any.
-    pub(super) fn due(
-        &mut self,
-        epoch: Epoch,
-        readers: Vec<Target>,
-        own: &IpAddr,
-        now: Instant,
-    ) -> Option<Vec<Target>> {
-        let slice = match &self.watch {
-            Some((name, watch)) => watch.state().lookup(name),
-            None => Lookup::Unknown,
-        };
-        let said = slice_has(&slice, epoch, &readers, IpFamily::of(own));
+    pub(super) fn due(&mut self, epoch: Epoch, readers: Vec<Target>, now: Instant) -> Option<Vec<Target>> {
+        let known =
+            self.watches.slices().filter_map(|(family, slice)| slice_has(&slice, epoch, &readers, family));
+        let said = known.reduce(|one, other| one && other);
         self.decide(epoch, readers, said, now)
     }
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    Backup, Bootstrap, DeletionPolicy, Init, Postgres, PostgresCluster, PostgresClusterSpec, Repository,
-    Restore, Scheduling, SuperuserLogin,
+    Backup, Bootstrap, DeletionPolicy, Init, Postgres, PostgresCluster, PostgresClusterSpec, Restore,
+    Scheduling, SuperuserLogin,
     names::{self, labels},
 };
 use k8s_openapi::{
@@ -28,13 +28,11 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
     let (name, spec) = (cluster.name_any(), &cluster.spec);
     let backup = spec.backup.as_ref()?;
     let repository = backup.drilled()?;
-    let key = repository.encryption_secret.clone().unwrap_or_else(|| names::backup_key_secret(&name));
     let restore = Restore {
-        repository: repository.name.clone(),
+        repository: Some(repository.name.clone()),
         cluster_uid: Some(cluster.status.as_ref()?.backup.as_ref()?.cluster_uid.clone()),
-        backup: None,
-        target: None,
         checks: backup.restore_drill.as_ref()?.sql.clone(),
+        ..Restore::default()
     };
     let least = json!({"storage": &spec.storage});
     let spec = PostgresClusterSpec {
@@ -51,16 +49,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
             init: Init { sql: Vec::new(), ..spec.bootstrap.init.clone() },
             restore: Some(restore),
         },
-        backup: Some(Backup {
-            repositories: vec![Repository {
-                encryption_secret: Some(key),
-                read_only: true,
-                retention: None,
-                ..repository.clone()
-            }],
-            schedules: None,
-            restore_drill: None,
-        }),
+        backup: Some(Backup { repositories: vec![repository.for_reader(&name)], ..Backup::default() }),
         pod_template: spec.pod_template.as_ref().and_then(pod_template),
         deletion_policy: DeletionPolicy::Delete,
         // Everything else has its default.

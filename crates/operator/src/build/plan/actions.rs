@@ -9,6 +9,8 @@ pub struct MemberInstructions {
     pub members: BTreeSet<String>,
     /// Members that must give up the leadership and leave the electorate, because they are about to stop.
     pub handover_away: BTreeSet<String>,
+    /// Members that no longer count as standbys for `durability`, because they are being removed.
+    pub unelectable: BTreeSet<String>,
     /// Members that restart PostgreSQL now.
     pub restart: BTreeSet<String>,
     /// Zones of the members' nodes, as far as they are known.

@@ -22,7 +22,12 @@ pub struct Scaling {
 
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
-    let Some(now) = facts.replicas else { return settled(facts.instances) };
+    let Some(now) = facts.replicas.filter(|now| *now > 0) else {
+        // The members that the record relies on start in any case, and are removed in the usual way.
+        let recorded = facts.in_any_electorate.iter().chain(&facts.leader);
+        let ordinals = recorded.filter_map(|pod| names::ordinal(&facts.cluster, pod));
+        return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));
+    };
     if now <= facts.instances {
         let missing = (now..facts.instances).map(|ordinal| names::pod(&facts.cluster, ordinal));
         let missing: Vec<String> = missing.collect();

@@ -62,7 +62,7 @@ pub fn decide_template(
             halted: Some(why),
         };
     }
-    let is_good = (0..facts.instances).all(|ordinal| {
+    let is_good = (0..facts.instances.max(1)).all(|ordinal| {
         facts
             .members
             .get(&names::pod(&facts.cluster, ordinal))

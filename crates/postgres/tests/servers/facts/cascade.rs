@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, INSERT, Member, any_of, each_major, flushed_by, send};
+use crate::common::{BOUND, Member, any_of, each_major, flushed_by, send};
 use ha::Timeline;
 use postgres::promote::promote;
 use postgres::replication::standbys::walsenders;
-use postgres::server::{Observation, StopMode};
 use rustix::process::Signal;
 
 /// Makes `three` stream from the standby `two`, whose commits will wait for it.

@@ -204,7 +204,11 @@ pub(super) async fn route(world: &World, namespace: &str, service: &str) -> Resu
     let slices: Api<EndpointSlice> = world.api(namespace);
     let selector = format!("{}={service}", labels::SLICE_SERVICE);
     let slices = slices.list(&ListParams::default().labels(&selector)).await?;
-    Ok(slices.into_iter().flat_map(|slice| slice.endpoints).flat_map(|endpoint| endpoint.addresses).collect())
+    Ok(slices
+        .into_iter()
+        .flat_map(|slice| slice.endpoints.unwrap_or_default())
+        .flat_map(|endpoint| endpoint.addresses)
+        .collect())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{RESTORE, archive_all, expect_rows, sql, store};
 use crate::cluster::{Cluster, FORM, clusters, merge};
+use crate::steps::set_secret;
 use crate::world::World;
 
 const PAGE: &str = include_str!("../../../../../docs/backup.md");
@@ -26,7 +27,7 @@ pub(crate) async fn follow_manual(world: &World) -> Result<()> {
     let mut reader = Reader::new(world).await?;
 
     let home = world.namespace("backup-manual").await?;
-    store::set_secret(world, &home, "ca", &authority).await?;
+    set_secret(world, &home, "ca", &authority).await?;
     reader.run(&home, "create secret generic pg-s3").await?;
     let change = on_the_rig(reader.yaml("credentialsSecret: pg-s3")?);
     let cluster = Cluster::from_example(world, &home, "minimal.yaml", &change).await?;
@@ -50,7 +51,7 @@ pub(crate) async fn follow_manual(world: &World) -> Result<()> {
 
     // Nothing of the first namespace is left but the bucket and the file with the key.
     let empty = world.namespace("backup-recovery").await?;
-    store::set_secret(world, &empty, "ca", &authority).await?;
+    set_secret(world, &empty, "ca", &authority).await?;
     reader.run(&empty, "--from-file=passphrase").await?;
     let manifest = on_the_rig(reader.yaml("name: pg2")?);
     let copy = Cluster::apply(world, &empty, manifest.clone()).await?;

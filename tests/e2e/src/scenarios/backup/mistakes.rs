@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{expect_condition, sql, start_cluster, store};
 use crate::cluster::merge;
+use crate::steps::set_secret;
 use crate::world::World;
 
 pub(crate) async fn correct_mistakes(world: &World) -> Result<()> {
@@ -17,7 +18,7 @@ pub(crate) async fn correct_mistakes(world: &World) -> Result<()> {
     let started = sql(world, &cluster, STARTED).await?;
     let mut secret =
         json!({"passphrase": "wrong", "AWS_ACCESS_KEY_ID": "matriarch", "AWS_SECRET_ACCESS_KEY": "wrong"});
-    store::set_secret(world, &cluster.namespace, "wrong", &secret).await?;
+    set_secret(world, &cluster.namespace, "wrong", &secret).await?;
     for (mistake, advice) in [
         (json!({"s3": {"bucket": "typo"}}), "create the bucket"),
         (json!({"s3": {"region": "eu-west-1"}}), "set region"),
@@ -36,7 +37,7 @@ pub(crate) async fn correct_mistakes(world: &World) -> Result<()> {
     }
     // Only the Secret is corrected, from a file that Windows has saved. The new prefix needs a first backup.
     secret["AWS_SECRET_ACCESS_KEY"] = json!(format!("\u{feff}{}\r\n", store::CREDENTIALS[1].1));
-    store::set_secret(world, &cluster.namespace, "wrong", &secret).await?;
+    set_secret(world, &cluster.namespace, "wrong", &secret).await?;
     expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;
 
     for (cron, status, words) in

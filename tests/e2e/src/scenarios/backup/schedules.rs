@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::PostgresBackup;
-use api::backups::BackupPhase;
 use kube::ResourceExt as _;
-use kube::api::{ListParams, PostParams};
+use kube::api::ListParams;
 use serde_json::json;
 
-use super::{BACKUP, backed_up, backup, store};
+use super::{backed_up, backup, store};
 use crate::cluster::{Cluster, FORM, HEAL};
 use crate::wait;
 use crate::world::World;
@@ -52,17 +51,8 @@ pub(crate) async fn scheduled(world: &World) -> Result<()> {
     if let Some(leader) = cluster.look(world).await?.leader() {
         cluster.delete_pod(world, leader, None).await?;
     }
-    let request: PostgresBackup = serde_json::from_value(json!({
-        "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresBackup", "metadata": {"name": "now"},
-        "spec": {"cluster": {"name": cluster.name}, "type": "full"},
-    }))?;
-    objects.create(&PostParams::default(), &request).await?;
+    super::request_backup(world, &cluster, "now").await?;
     cluster.whole(world, 3, HEAL).await?;
-    wait::until("the backup that was asked for is complete", BACKUP, async || {
-        let status = objects.get("now").await?.status.unwrap_or_default();
-        wait::when(status.phase == Some(BackupPhase::Completed), || format!("{status:?}"))
-    })
-    .await?;
     wait::until("older backups are removed", MINUTE, async || {
         let shown = names().await?;
         wait::when(!shown.iter().any(|name| name.starts_with(&first)), || format!("{shown:?}"))

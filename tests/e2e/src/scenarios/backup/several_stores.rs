@@ -11,6 +11,7 @@ use super::{
     archive_all, backed_up, begin_restore, expect_condition, expect_rows, sql, start_cluster, store,
 };
 use crate::cluster::HEAL;
+use crate::steps::set_secret;
 use crate::world::World;
 
 /// `only-for-tests` in Base64.
@@ -79,7 +80,7 @@ async fn start_azure(world: &World, namespace: &str) -> Result<Value> {
     let token = world
         .rig(&["kubectl", "exec", "-n", namespace, "azure", "--", "node", "-e", CREATE_CONTAINER])
         .await?;
-    store::set_secret(world, namespace, "azure-sas", &json!({"AZURE_STORAGE_SAS_TOKEN": token})).await?;
+    set_secret(world, namespace, "azure-sas", &json!({"AZURE_STORAGE_SAS_TOKEN": token})).await?;
     Ok(json!({"name": "azure", "encryptionSecret": store::KEY, "azure": {
         "account": "matriarch", "container": "backups", "endpoint": "azure:7070", "pathStyle": true,
         "credentialsSecret": "azure", "caSecret": "azure",

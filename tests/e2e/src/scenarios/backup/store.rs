@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::cluster::{FORM, merge};
+use crate::steps::set_secret;
 use crate::wait;
 use crate::world::World;
 
@@ -48,16 +49,6 @@ pub(super) async fn set_reachable(world: &World, namespace: &str, reachable: boo
     let services = world.api::<Service>(namespace);
     let patched = services.patch(STORE, &PatchParams::default(), &Patch::Merge(patch)).await;
     patched.context("change the Service of the store").map(drop)
-}
-
-/// Creates a Secret with these texts, or replaces them.
-pub(super) async fn set_secret(world: &World, namespace: &str, name: &str, data: &Value) -> Result<()> {
-    let secret =
-        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data});
-    let secrets = world.api::<Secret>(namespace);
-    let applied =
-        secrets.patch(name, &PatchParams::apply("matriarch-e2e").force(), &Patch::Apply(secret)).await;
-    applied.map(drop).with_context(|| format!("write the Secret {name}"))
 }
 
 /// Starts the S3 server, and makes the Secrets for its clients. Returns the certificate of its authority.

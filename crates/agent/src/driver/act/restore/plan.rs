@@ -156,13 +156,7 @@ mod tests {
     }
 
     fn plan(target: RestoreTarget) -> Result<Plan, String> {
-        let wanted = Restore {
-            repository: "main".to_owned(),
-            cluster_uid: None,
-            backup: None,
-            target: Some(target),
-            checks: Vec::new(),
-        };
+        let wanted = Restore { backup: None, target: Some(target), ..Restore::default() };
         Plan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap())
             .map_err(|error| format!("{error:#}"))
     }
@@ -222,13 +216,7 @@ mod tests {
             plan(lsn("0/100")).unwrap_err(),
             "target.lsn: the earliest position that can be restored is 0/2000100"
         );
-        let wanted = Restore {
-            repository: "main".to_owned(),
-            cluster_uid: None,
-            backup: Some("three".to_owned()),
-            target: None,
-            checks: Vec::new(),
-        };
+        let wanted = Restore { backup: Some("three".to_owned()), target: None, ..Restore::default() };
         let refused = Plan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap()).unwrap_err();
         assert_eq!(refused.to_string(), "backup: there is no three; the repository has one, two");
     }

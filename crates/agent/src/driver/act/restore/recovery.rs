@@ -1,4 +1,4 @@
-//! Recovers a copied backup with what was archived, up to the target.
+//! Recovers a copied backup with what was archived, up to the target, and verifies the result.
 
 use std::time::Duration;
 
@@ -6,9 +6,11 @@ use anyhow::{Context as _, bail, ensure};
 use backup::PgBackRest;
 use ha::{Lsn, Names, StopMode};
 use postgres::Session;
+use postgres::amcheck::{self, Amcheck};
 use postgres::binaries::Binaries;
 use postgres::command::checksums;
 use postgres::command::controldata;
+use postgres::process_work::ProcessWork;
 use postgres::promote::in_recovery;
 use postgres::settings::GateState;
 use postgres::stall::run_unless_stalled;
@@ -28,6 +30,8 @@ const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target
 /// A `restore_command` that finds nothing, so that the server uses the files that it has restored before.
 const NO_ARCHIVE: &str = "exit 1";
 
+const UNVERIFIED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
+
 /// Where the recovery ended.
 #[derive(Debug)]
 pub(super) struct End {
@@ -42,6 +46,7 @@ pub(super) async fn recover(
     binaries: &Binaries,
     source: &PgBackRest,
     plan: &Plan,
+    verifies: bool,
 ) -> anyhow::Result<End> {
     let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
     context.server_facts.reset();
@@ -62,6 +67,9 @@ pub(super) async fn recover(
         ),
         replayed => replayed?,
     };
+    if verifies {
+        check_structure(context).await.context(UNVERIFIED)?;
+    }
     stop::stop_postgres(context, StopMode::Fast).await?;
 
     let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
@@ -69,11 +77,28 @@ pub(super) async fn recover(
     let fork = history.and_then(|history| history.ancestors.last().copied());
     let lsn = fork.context("the restored database is on no timeline of its own")?.at;
     plan.check_end(lsn, found, control.segment)?;
-    if control.checksums {
+    if verifies && control.checksums {
         let noted = |done, total| context.act_progress.note("checking the restored data", done, Some(total));
-        checksums::check(binaries, &context.layout.data(), STALLED, noted).await?;
+        checksums::check(binaries, &context.layout.data(), STALLED, noted).await.context(UNVERIFIED)?;
     }
     Ok(End { lsn, last_commit })
+}
+
+/// Checks the tables and indexes of all databases (B8).
+async fn check_structure(context: &Context) -> anyhow::Result<()> {
+    let databases = amcheck::list_databases(&*context.session().await?).await?;
+    for database in &databases {
+        let check = Amcheck::open(&context.layout, database).await?;
+        let process = check.process;
+        let work = move |postmaster| ProcessWork::of_session(postmaster, process);
+        let checked = run_unless_stalled(
+            check.run(),
+            context.sample_work("checking tables and indexes", STALLED, work),
+        );
+        checked.await?.with_context(|| format!("database {database}"))?;
+    }
+    tracing::info!(databases = databases.len(), "checked tables and indexes");
+    Ok(())
 }
 
 /// Runs the server until it has left recovery, and returns when the last transaction committed.

@@ -1,0 +1,168 @@
+//! Copies a backup and the WAL after it from a repository, in place of a copy of the leader.
+//!
+//! That spares the leader, runs in parallel, and also works when the leader's files cannot be read. Standbys have no
+//! `restore_command` (P17), so all WAL is fetched beforehand. The result is like the directory of a standby that lags.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use backup::{Backup, PgBackRest};
+use ha::{Lsn, Position, Record, Timeline, Upstream};
+use postgres::command::controldata;
+use postgres::durable;
+use postgres::timeline_history::{self, History};
+use postgres::wal::SegmentSize;
+
+use crate::driver::archiving::{is_abandoned, open};
+use crate::driver::context::Context;
+
+/// The disk may still be busy with the copy when its control file is read.
+const CONTROL: Duration = Duration::from_secs(600);
+/// A repository that does not answer must not delay the clone of the leader for long.
+const ANSWER: Duration = Duration::from_secs(10);
+/// Replaying a byte of WAL is assumed to take as long as copying so many bytes of the database.
+const REPLAY_COST: u64 = 4;
+/// So little WAL does not matter for the choice.
+const LITTLE_WAL: u64 = 256 << 20;
+
+/// A backup from which this member can be cloned.
+pub(super) struct Source {
+    repository: PgBackRest,
+    backup: Backup,
+    /// Whether it is tried before the leader: the database is large, and little was written since the backup.
+    pub(super) is_preferred: bool,
+}
+
+/// Finds the last intact backup in the first repository that has a suitable one.
+pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstream) -> Option<Source> {
+    // An election relies on such a member to have all that it once acknowledged, and the archive may be older (I4).
+    let me = context.member();
+    if record.electorates.iter().any(|electorate| electorate.leader == me || electorate.members.contains(&me))
+    {
+        return None;
+    }
+    let settings = context.settings().ok()?;
+    let wanted = settings.backup.as_ref()?;
+    let (written, gaps) = (written_by(context, from)?, context.archiving.gaps().clone());
+    let room = free_bytes(context).ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
+    for repository in wanted.written() {
+        if gaps.contains_key(&repository.name) {
+            continue;
+        }
+        let read = async {
+            let repository =
+                open(context, repository, Some(&settings.cluster.identity), "clone").await.ok()?;
+            let backup =
+                repository.info().await.ok()?.backup.into_iter().rfind(|it| it.error != Some(true))?;
+            Some((repository, backup))
+        };
+        let Ok(Some((repository, backup))) = tokio::time::timeout(ANSWER, read).await else { continue };
+        let (size, wal) =
+            (backup.info.size, written.0.saturating_sub(backup.lsn.start.parse::<Lsn>().ok()?.0));
+        // Replay may write as much again as the WAL holds.
+        if size + 2 * wal <= room {
+            let is_preferred =
+                size >= wanted.clone_from_size().as_bytes() && wal <= LITTLE_WAL.max(size / REPLAY_COST);
+            return Some(Source { repository, backup, is_preferred });
+        }
+    }
+    None
+}
+
+fn written_by(context: &Context, leader: &Upstream) -> Option<Lsn> {
+    context.channel.heard().get(&leader.member.name)?.announcement.flushed
+}
+
+fn free_bytes(context: &Context) -> anyhow::Result<u64> {
+    let volume = rustix::fs::statvfs(context.layout.volume())?;
+    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+/// Copies a backup beside the place of the data directory.
+pub(super) async fn restore_files(
+    context: &Context,
+    repository: &PgBackRest,
+    backup: &str,
+) -> anyhow::Result<()> {
+    let fresh = context.layout.unfinished_data();
+    let emptied = tokio::task::spawn_blocking(move || {
+        durable::remove_tree(&fresh)?;
+        std::fs::DirBuilder::new().mode(0o700).create(&fresh)?;
+        anyhow::Ok(fresh)
+    });
+    Ok(repository.restore(backup, &emptied.await??).await?)
+}
+
+impl Source {
+    /// Returns whether there is a complete copy now. An incomplete one is removed, so that it takes no space.
+    pub(super) async fn try_fetch(
+        &self,
+        context: &Context,
+        record: &Record,
+        from: &Upstream,
+    ) -> anyhow::Result<bool> {
+        let Err(error) = Box::pin(self.fetch(context, record, from)).await else { return Ok(true) };
+        tracing::warn!(error = format!("{error:#}"), "cannot clone from a backup");
+        let data = context.layout.unfinished_data();
+        tokio::task::spawn_blocking(move || durable::remove_tree(&data)).await??;
+        Ok(false)
+    }
+
+    /// Fails unless the leader still has the WAL that follows the copy.
+    async fn fetch(&self, context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
+        context.act_progress.note("cloning from a backup", 0, None);
+        restore_files(context, &self.repository, &self.backup.label).await?;
+        let data = context.layout.unfinished_data();
+        let size = controldata::read(&context.binaries()?, &data, CONTROL).await?.segment;
+        let lsn = written_by(context, from).context("the leader does not answer")?;
+        let end = self.fetch_wal(context, Position { timeline: record.timeline, lsn }, size).await?;
+        let begins = context.channel.heard().get(&from.member.name).and_then(|it| it.announcement.wal_begins);
+        // The last record may be incomplete, so the standby may need the last segment again.
+        let needs = Lsn(end.0.saturating_sub(size.bytes()));
+        ensure!(
+            end >= self.backup.lsn.stop.parse()? && begins.is_some_and(|begins| begins <= needs),
+            "the archive ends at {end}, and the leader no longer has the WAL after that"
+        );
+        let flushed = tokio::task::spawn_blocking(move || {
+            durable::remove(&data.join("recovery.signal"))?;
+            anyhow::Ok(rustix::fs::syncfs(std::fs::File::open(&data)?)?)
+        });
+        flushed.await??;
+        tracing::info!(backup = self.backup.label, %end, "cloned from a backup");
+        Ok(())
+    }
+
+    /// Fetches the WAL from the beginning of the backup up to `leader` or the end of the archive. Returns where it ends.
+    async fn fetch_wal(&self, context: &Context, leader: Position, size: SegmentSize) -> anyhow::Result<Lsn> {
+        let (data, timeline) = (context.layout.unfinished_data(), leader.timeline);
+        let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
+        let (first_timeline, first) = first.context("the backup names no WAL")?;
+        // PostgreSQL finds the newest timeline only if no history file before it is missing (B2).
+        for number in first_timeline.0.max(2)..=timeline.0 {
+            let file = timeline_history::file_name(Timeline(number));
+            ensure!(self.repository.fetch(&file, &data).await?, "the archive lacks {file}");
+        }
+        let history = History::load(&data.join("pg_wal"), timeline)?.unwrap_or_else(History::first);
+        ensure!(
+            !is_abandoned(&self.backup, &history, size),
+            "the backup is not part of the leader's history"
+        );
+        let begin = first * size.bytes();
+        let mut end = Lsn(begin);
+        loop {
+            // The segment in which a timeline begins has a copy of what came before in it.
+            let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
+            let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
+            if end > leader.lsn || !self.repository.fetch(&file, &data).await? {
+                return Ok(end);
+            }
+            end.0 += size.bytes();
+            ensure!(
+                free_bytes(context)? > end.0 - begin,
+                "the volume has no room to replay the WAL since the backup"
+            );
+            context.act_progress.note("fetching WAL from the archive", end.0 - begin, None);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Watches the EndpointSlices of one Service, of which each IP family has one.
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kubernetes::endpoint_slices::{IpFamily, slice_name};
+use kubernetes::watch::{Lookup, Watch};
+
+#[derive(Default)]
+pub(super) struct SliceWatches(Vec<(IpFamily, String, Watch<EndpointSlice>)>);
+
+impl SliceWatches {
+    /// Watches the slices of this Service in place of any others.
+    pub(super) fn watch(
+        &mut self,
+        client: &kube::Client,
+        namespace: &str,
+        service: &str,
+        families: &[IpFamily],
+    ) {
+        self.0.retain(|(family, name, _)| families.contains(family) && *name == slice_name(service, *family));
+        for family in families {
+            if self.0.iter().all(|(watched, ..)| watched != family) {
+                let name = slice_name(service, *family);
+                self.0.push((*family, name.clone(), Watch::named(client.clone(), namespace, &name)));
+            }
+        }
+    }
+
+    pub(super) fn slices(&self) -> impl Iterator<Item = (IpFamily, Lookup<EndpointSlice>)> {
+        self.0.iter().map(|(family, name, watch)| (*family, watch.state().lookup(name)))
+    }
+}

@@ -1,0 +1,32 @@
+//! The certificate that PostgreSQL shows to clients.
+
+use kube::KubeSchema;
+use serde::{Deserialize, Serialize};
+
+/// A server certificate from cert-manager or any other authority.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Tls {
+    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without a restart.
+    pub secret: SecretReference,
+
+    /// Secret whose `ca.crt` has the root certificate, if `secret` lacks it, as with public authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_secret: Option<SecretReference>,
+}
+
+/// A Secret in the cluster's namespace.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretReference {
+    /// Name of the Secret.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+}
+
+/// Additional keys of the Secret `<cluster>-server` while it holds a certificate of the user.
+pub mod keys {
+    /// The root certificates with which standbys verify their leader.
+    pub const ROOTS: &str = "roots.crt";
+    /// The host name that they expect in the certificate.
+    pub const SERVER_NAME: &str = "server-name";
+}

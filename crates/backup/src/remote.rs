@@ -1,0 +1,73 @@
+//! Connections between two pgBackRest processes, with mutual TLS: to a standby, and to the pod of a volume.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use crate::error::Error;
+use crate::private_files::{Secret, write_private};
+
+/// A certificate that both ends show, and the authority that both trust. All are PEM.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// The certificate.
+    pub certificate: String,
+    /// Its private key.
+    pub key: Secret,
+    /// The authority.
+    pub authority: String,
+}
+
+/// A pgBackRest server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remote {
+    /// Its host name, which its certificate must have.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// What the client proves itself with.
+    pub identity: Identity,
+}
+
+/// Options of pgBackRest, as names and values.
+pub(crate) type Options = Vec<(String, String)>;
+
+impl Identity {
+    /// Writes the files, and returns the options that name them.
+    fn install(&self, directory: &Path, prefix: &str) -> Result<Options, Error> {
+        let files = [("ca", &self.authority), ("cert", &self.certificate), ("key", &self.key.0)];
+        let install = |(kind, pem): (&str, &String)| {
+            let path = write_private(directory, &format!("{prefix}-{kind}.pem"), pem)?;
+            Ok((format!("{prefix}-{kind}-file"), path.display().to_string()))
+        };
+        files.into_iter().map(install).collect()
+    }
+
+    /// Writes the files, and returns the options of a server that admits certificates with this common name.
+    pub(crate) fn server_options(
+        &self,
+        directory: &Path,
+        address: SocketAddr,
+        client: &str,
+    ) -> Result<Options, Error> {
+        let mut options = self.install(directory, "tls-server")?;
+        options.extend([
+            ("tls-server-address".to_owned(), address.ip().to_string()),
+            ("tls-server-port".to_owned(), address.port().to_string()),
+            ("tls-server-auth".to_owned(), format!("{client}=*")),
+        ]);
+        Ok(options)
+    }
+}
+
+impl Remote {
+    /// Writes the files, and returns the options of a client. `option` is `repo1-host` or `pg2-host`.
+    pub(crate) fn client_options(&self, directory: &Path, option: &str) -> Result<Options, Error> {
+        let mut options = self.identity.install(directory, option)?;
+        options.extend([
+            (option.to_owned(), self.host.clone()),
+            (format!("{option}-port"), self.port.to_string()),
+            (format!("{option}-type"), "tls".to_owned()),
+        ]);
+        Ok(options)
+    }
+}

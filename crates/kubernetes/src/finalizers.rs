@@ -1,0 +1,45 @@
+//! Adds and removes finalizers.
+
+use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::json;
+
+use crate::{
+    apply::FieldManager,
+    call::{CallError, Calls, ErrorClass, Object},
+};
+
+impl Calls {
+    /// Adds a finalizer to an object, or removes it. The resourceVersion is a precondition, so that finalizers that
+    /// others add at the same time are not lost. An object that is gone is no error.
+    pub async fn set_finalizer<K: Object>(
+        &self,
+        object: &ObjectMeta,
+        finalizer: &str,
+        wanted: bool,
+    ) -> Result<(), CallError> {
+        let mut finalizers = object.finalizers.clone().unwrap_or_default();
+        if finalizers.iter().any(|there| there == finalizer) == wanted {
+            return Ok(());
+        }
+        finalizers.retain(|there| there != finalizer);
+        finalizers.extend(wanted.then(|| finalizer.to_owned()));
+        let patch = Patch::Merge(json!({"metadata": {
+            "uid": object.uid, "resourceVersion": object.resource_version, "finalizers": finalizers,
+        }}));
+        let params = PatchParams::apply(FieldManager::OPERATOR.as_str());
+        let api = self.api::<K>(object.namespace.as_deref().unwrap_or_default());
+        let name = object.name.as_deref().unwrap_or_default();
+        match self.run("set finalizers", api.patch_metadata(name, &params, &patch)).await {
+            Err(error) if error.class() != ErrorClass::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the namespace is known to be in deletion. A finalizer that is added then may never be removed.
+    pub async fn is_namespace_terminating(&self, name: &str) -> bool {
+        let api = Api::<Namespace>::all(self.client().clone());
+        let namespace = self.run("get namespace", api.get_metadata(name)).await;
+        namespace.is_ok_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
+    }
+}

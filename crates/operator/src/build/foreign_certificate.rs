@@ -1,0 +1,94 @@
+//! Copies the server certificate that `spec.tls` names into the Secret that members read.
+//!
+//! Standbys verify this certificate, too, so a bad one would stop replication. It is therefore checked first. While it
+//! is refused, the last good one stays, and shortly before that expires, the cluster's own authority takes over.
+
+use api::{
+    Tls, names,
+    tls_keys::{ROOTS, SERVER_NAME},
+};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Secret;
+
+use super::certificates::Certificates;
+use crate::{
+    build::secrets::{bytes, text},
+    dereference::objects::ObservedObjects,
+    validate::cluster::ValidatedCluster,
+};
+
+/// A certificate must stay valid for so long, so that a later reconciliation can replace it in time.
+const MARGIN: SignedDuration = SignedDuration::from_mins(10);
+
+/// A certificate that was verified.
+struct ForeignCertificate {
+    certificate: String,
+    key: String,
+    roots: String,
+    host: String,
+}
+
+/// Replaces the server certificate by the user's, and lets clients trust its authority.
+pub fn substitute(
+    certificates: &mut Certificates,
+    cluster: &ValidatedCluster,
+    observed: &ObservedObjects,
+    now: Timestamp,
+) {
+    let Some(tls) = &cluster.spec.tls else { return };
+    let in_force = observed.certificates.server.as_ref();
+    let in_force = in_force.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
+    // An older agent would look for its leader's own name in the certificate. Members may go back to the last good
+    // template, so that one must have the present agent.
+    let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
+    let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
+    if in_force.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {
+        return;
+    }
+    let Some(ForeignCertificate { certificate, key, roots, host }) =
+        read(tls, observed, now).ok().or(in_force)
+    else {
+        return;
+    };
+    certificates.bundle.push_str(&roots);
+    let data = bytes([("tls.crt", certificate), ("tls.key", key), (ROOTS, roots), (SERVER_NAME, host)]);
+    certificates.server.data.get_or_insert_default().extend(data);
+    certificates.server.metadata.annotations = None;
+}
+
+/// Says why the certificate of `spec.tls` cannot be used, and what to do.
+pub fn find_refusal(cluster: &str, tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Option<String> {
+    let is_in_force =
+        observed.certificates.server.as_ref().is_some_and(|secret| text(secret, ROOTS).is_some());
+    let waits = || {
+        (!is_in_force).then(|| "the certificate is used once all members have the present agent".to_owned())
+    };
+    let why = read(tls, observed, now).err().or_else(waits)?;
+    Some(format!(
+        "spec.tls: {why}; until then members use the certificate in {}",
+        names::server_secret(cluster)
+    ))
+}
+
+fn read(tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Result<ForeignCertificate, String> {
+    let find = |name: &String| {
+        observed.named_secrets.get(name).ok_or_else(|| format!("there is no Secret {name}; create it"))
+    };
+    let (name, with_roots) = (&tls.secret.name, &tls.ca_secret.as_ref().unwrap_or(&tls.secret).name);
+    let roots = text(find(with_roots)?, "ca.crt").filter(|roots| !roots.is_empty()).ok_or_else(|| {
+        format!("the Secret {with_roots} has no ca.crt; name one with the root certificate in tls.caSecret")
+    })?;
+    verify(find(name)?, roots, now).map_err(|why| format!("{why}; correct the Secret {name}"))
+}
+
+fn verify(secret: &Secret, roots: String, now: Timestamp) -> Result<ForeignCertificate, String> {
+    let (certificate, key) =
+        text(secret, "tls.crt").zip(text(secret, "tls.key")).ok_or("tls.crt or tls.key is missing")?;
+    let at = |time| {
+        pki::verify_foreign_certificate(&certificate, &key, &roots, time)
+            .map_err(|error| telemetry::report(&error))
+    };
+    at(now)?;
+    let host = at(now.saturating_add(MARGIN).unwrap_or(now))?;
+    Ok(ForeignCertificate { certificate, key, roots, host })
+}

@@ -1,0 +1,89 @@
+//! Stops a cluster with `instances: 0`: the first member becomes the leader, the standbys stop, and then the leader.
+//!
+//! So the first member has the newest data, and the cluster can start again with any number of members.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{WhenShort, names};
+
+use super::{actions::Progress, scaling::Scaling};
+use crate::dereference::facts::ClusterFacts;
+
+/// How long the leader waits for a standby to end. A pod on a lost node never ends.
+const STANDBY_ENDS: Duration = Duration::from_secs(60);
+
+pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
+    let (now, first) = (facts.replicas.unwrap_or_default(), names::pod(&facts.cluster, 0));
+    let standbys: BTreeSet<String> = (1..now).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect();
+    let step = |replicas, what: String| Scaling {
+        replicas,
+        leaving: standbys.clone(),
+        progress: Progress::Scaling(format!("the cluster stops: {what}")),
+    };
+    if facts.members.is_empty() {
+        return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
+    }
+    let is_ready = |pod: &String| facts.members.get(pod).is_some_and(|member| member.ready);
+    // A broken cluster must stop, too. Its next start then includes every member that may have the newest data.
+    let Some(leader) = facts.leader.as_ref().filter(|leader| now > 0 && is_ready(leader) && is_ready(&first))
+    else {
+        let left: Vec<&str> = facts.members.keys().map(String::as_str).collect();
+        return step(
+            0,
+            format!("waiting for the end of {}; a pod on a lost node ends with its Node", left.join(", ")),
+        );
+    };
+    if *leader != first {
+        return step(now, format!("{leader} switches over to {first}"));
+    }
+    if facts.when_short == WhenShort::Continue && !facts.in_any_electorate.is_empty() {
+        return step(now, "the standbys leave the electorate".to_owned());
+    }
+    let mut others = facts.members.iter().filter(|(pod, _)| **pod != first);
+    if others.any(|(_, member)| member.terminating_for < STANDBY_ENDS) {
+        return step(1, "the standbys end".to_owned());
+    }
+    step(0, format!("{first} ends"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{make_plan, tests::healthy};
+    use super::*;
+
+    #[test]
+    fn the_first_member_leads_and_stops_last_and_all_stay_in_the_plan() {
+        let mut facts = ClusterFacts { instances: 0, leader: Some("pg-2".into()), ..healthy(3) };
+        let step = |facts: &mut ClusterFacts| {
+            let plan = make_plan(facts, "new", None);
+            assert_eq!(
+                (plan.instructions.members.len(), plan.role_pods(facts).len(), &plan.delete),
+                (3, 3, &None)
+            );
+            (facts.replicas, facts.planned_members) = (Some(plan.replicas), plan.instructions.members);
+            (plan.replicas, plan.instructions.handover_away.len())
+        };
+        assert_eq!(step(&mut facts), (3, 2));
+        facts.leader = Some("pg-0".into());
+        assert_eq!(step(&mut facts), (3, 2), "commits still wait for the standbys");
+        facts.in_any_electorate.clear();
+        assert_eq!((step(&mut facts).0, step(&mut facts).0), (1, 1));
+        facts.members.retain(|pod, _| pod == "pg-0");
+        assert_eq!((step(&mut facts).0, step(&mut facts).0), (0, 0));
+        facts.members.clear();
+        assert_eq!(make_plan(&facts, "new", None).progress, Progress::Settled);
+    }
+
+    #[test]
+    fn after_a_stop_without_a_switchover_the_last_leader_starts_too() {
+        let mut facts = ClusterFacts { instances: 0, leader: Some("pg-2".into()), ..healthy(3) };
+        facts.members.remove("pg-0");
+        assert_eq!(decide_stop(&facts).replicas, 0);
+        facts.members.clear();
+        facts.in_any_electorate.clear();
+        assert_eq!(
+            make_plan(&ClusterFacts { instances: 1, replicas: Some(0), ..facts }, "old", None).replicas,
+            3
+        );
+    }
+}

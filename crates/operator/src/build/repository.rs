@@ -1,0 +1,181 @@
+//! The objects of a volume repository: pgBackRest's server in a pod of its own, with a Service and a certificate.
+//!
+//! The claim has no owner and no label of a member, so that no deletion of the cluster deletes its backups. Members
+//! encrypt what they send, and the pod never gets the key.
+
+use std::collections::BTreeMap;
+
+use api::{
+    Size,
+    names::{self, labels, paths, ports},
+};
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        apps::v1::{StatefulSet, StatefulSetSpec},
+        core::v1::{
+            Container, PersistentVolumeClaim, PodSpec, PodTemplateSpec, ResourceRequirements, Secret,
+            SecretVolumeSource, Service, ServiceSpec, Volume,
+        },
+    },
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{LabelSelector, ObjectMeta},
+    },
+};
+use pki::{Authority, AuthorityError, Leaf, needs_renewal};
+
+use super::{
+    metadata,
+    pod::{self, EVICTABLE_VOLUMES, VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_TMP, empty, mount},
+    secrets::{bytes, text},
+    services::service_port,
+    stateful_set::claim_spec,
+};
+use crate::{dereference::ObservedCluster, digest::short_digest, validate::cluster::ValidatedCluster};
+
+const CLAIM_TEMPLATE: &str = "backups";
+/// The common name in the certificate that both the server and its clients show.
+const COMMON_NAME: &str = "repository";
+
+#[derive(Clone, Debug)]
+pub struct VolumeRepository {
+    pub certificate: Secret,
+    pub service: Service,
+    pub stateful_set: StatefulSet,
+    /// Name and size of the claim.
+    pub claim: (String, Size),
+}
+
+/// `None` for a cluster without a volume of its own.
+pub fn build(
+    cluster: &ValidatedCluster,
+    observed: &ObservedCluster,
+) -> Result<Option<VolumeRepository>, AuthorityError> {
+    let volume = cluster.spec.backup.as_ref().and_then(api::Backup::own_volume);
+    let Some(api::Volume { size: Some(size), storage_class, .. }) = volume.cloned() else { return Ok(None) };
+    let name = names::repository(&cluster.name);
+    let certificate = certificate(cluster, observed.objects.named_secrets.get(&name), observed.now)?;
+    let selector = BTreeMap::from([(labels::REPOSITORY.to_owned(), cluster.name.clone())]);
+    let annotations = [
+        // The server reads its certificate only at its start, so a new one must replace the pod.
+        (labels::TEMPLATE_HASH.to_owned(), short_digest(&text(&certificate, "tls.crt").unwrap_or_default())),
+        (EVICTABLE_VOLUMES.0.to_owned(), EVICTABLE_VOLUMES.1.join(",")),
+    ];
+    let of_pod = ObjectMeta {
+        labels: Some(selector.clone()),
+        annotations: Some(annotations.into()),
+        ..ObjectMeta::default()
+    };
+    let stateful_set = StatefulSetSpec {
+        replicas: Some(1),
+        service_name: Some(name.clone()),
+        // With the default policy, a pod that cannot start would not be replaced after a correction.
+        pod_management_policy: Some("Parallel".to_owned()),
+        selector: LabelSelector { match_labels: Some(selector.clone()), ..LabelSelector::default() },
+        template: PodTemplateSpec { metadata: Some(of_pod), spec: Some(server_pod(cluster)) },
+        volume_claim_templates: Some(vec![PersistentVolumeClaim {
+            metadata: ObjectMeta { name: Some(CLAIM_TEMPLATE.to_owned()), ..ObjectMeta::default() },
+            spec: Some(claim_spec(size, storage_class)),
+            status: None,
+        }]),
+        ..StatefulSetSpec::default()
+    };
+    let ports = Some(vec![service_port("backup", ports::BACKUP)]);
+    let service = ServiceSpec { selector: Some(selector), ports, ..ServiceSpec::default() };
+    let metadata = metadata::owned(cluster, name.clone());
+    Ok(Some(VolumeRepository {
+        certificate,
+        service: Service { metadata: metadata.clone(), spec: Some(service), status: None },
+        stateful_set: StatefulSet { metadata, spec: stateful_set, status: None },
+        claim: (format!("{CLAIM_TEMPLATE}-{name}-0"), size),
+    }))
+}
+
+/// Clusters that restore from the volume read this Secret, too. So it has an authority of its own, which members and
+/// PostgreSQL do not trust.
+fn certificate(
+    cluster: &ValidatedCluster,
+    there: Option<&Secret>,
+    now: Timestamp,
+) -> Result<Secret, AuthorityError> {
+    let name = names::repository(&cluster.name);
+    let is_fresh = |secret: &&Secret| text(secret, "tls.crt").is_some_and(|pem| !needs_renewal(&pem, now));
+    let data = if let Some(kept) = there.filter(is_fresh) {
+        kept.data.clone()
+    } else {
+        let authority = Authority::create(&cluster.name, now)?;
+        let issued = authority
+            .issue(&Leaf::peer(COMMON_NAME, vec![names::service_host(&name, &cluster.namespace)]), now)?;
+        Some(bytes([
+            ("ca.crt", authority.certificate_pem().to_owned()),
+            ("tls.crt", issued.certificate_pem().to_owned()),
+            ("tls.key", issued.key_pem().to_owned()),
+        ]))
+    };
+    let type_ = Some("kubernetes.io/tls".to_owned());
+    Ok(Secret { metadata: metadata::owned(cluster, name), type_, data, ..Secret::default() })
+}
+
+fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
+    let amounts = |cpu: &str, memory: &str| {
+        Some(
+            [("cpu", cpu), ("memory", memory)]
+                .map(|(name, it)| (name.to_owned(), Quantity(it.to_owned())))
+                .into(),
+        )
+    };
+    let resources = ResourceRequirements {
+        requests: amounts("50m", "64Mi"),
+        limits: amounts("1", "256Mi"),
+        claims: None,
+    };
+    let install = Container { resources: Some(resources), ..pod::install_container(cluster) };
+    let server = Container {
+        name: "pgbackrest".to_owned(),
+        command: Some(vec![
+            format!("{}/pgbackrest", paths::PGBACKREST),
+            "server".to_owned(),
+            "--tls-server-address=$(POD_IP)".to_owned(),
+            format!("--tls-server-port={}", ports::BACKUP),
+            format!("--tls-server-auth={COMMON_NAME}=*"),
+            format!("--tls-server-ca-file={}/ca.crt", paths::TLS),
+            format!("--tls-server-cert-file={}/tls.crt", paths::TLS),
+            format!("--tls-server-key-file={}/tls.key", paths::TLS),
+            "--log-level-file=off".to_owned(),
+        ]),
+        env: Some(vec![pod::field("POD_IP", "status.podIP")]),
+        volume_mounts: Some(vec![
+            mount(CLAIM_TEMPLATE, paths::REPOSITORY),
+            mount(VOLUME_BIN, paths::BIN),
+            mount(VOLUME_TLS, paths::TLS),
+            mount(VOLUME_TMP, "/tmp"),
+        ]),
+        ..install.clone()
+    };
+    let secret_name = Some(names::repository(&cluster.name));
+    let secret =
+        Some(SecretVolumeSource { secret_name, default_mode: Some(0o440), ..SecretVolumeSource::default() });
+    let certificate = Volume { name: VOLUME_TLS.to_owned(), secret, ..Volume::default() };
+    let member = pod::pod(cluster);
+    let users = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
+    PodSpec {
+        // The account provides the pull secrets. The pod gets no token of it.
+        service_account_name: member.service_account_name,
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        security_context: member.security_context,
+        image_pull_secrets: users.and_then(|pod| pod.image_pull_secrets.clone()),
+        node_selector: member.node_selector,
+        tolerations: member.tolerations,
+        init_containers: Some(vec![install]),
+        containers: vec![server],
+        volumes: Some(vec![
+            empty(VOLUME_BIN, None),
+            empty(VOLUME_ETC, None),
+            empty(VOLUME_TMP, None),
+            certificate,
+        ]),
+        ..PodSpec::default()
+    }
+}

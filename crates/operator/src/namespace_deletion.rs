@@ -1,0 +1,98 @@
+//! Keeps clusters from delaying the deletion of their namespace.
+//!
+//! Kubernetes begins to empty a namespace five seconds after its deletion. If it then finds members, it may not look
+//! again for half of their grace period, a quarter of an hour. It also deletes the Role of a namespaced operator, which
+//! could no longer remove its finalizers. So the operator removes both pods and finalizers within those five seconds.
+
+use std::time::Duration;
+
+use api::{
+    PostgresCluster, PostgresDatabase, PostgresRole,
+    databases::ClusterReference,
+    names::{FINALIZER, labels},
+};
+use futures::{StreamExt as _, future::try_join_all};
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use kube::{
+    Api, Client, ResourceExt as _,
+    runtime::{WatchStreamExt as _, watcher},
+};
+use kubernetes::{CallError, Calls, Object, delete::Deletion};
+
+/// How often a namespaced operator reads its namespaces. A Role cannot allow watching them.
+const POLL: Duration = Duration::from_secs(1);
+/// The time in which members may stop in order and archive their last WAL.
+const ORDERLY_STOP: Duration = Duration::from_secs(3);
+/// Members write their cluster's status, so the removal of a finalizer may meet conflicts.
+const ATTEMPTS: usize = 5;
+
+/// Looks after one namespace, or after all. Never returns.
+pub async fn run(calls: Calls, watches: Client, scope: Option<String>) {
+    if let Some(namespace) = scope {
+        loop {
+            release(&calls, &namespace).await;
+            tokio::time::sleep(POLL).await;
+        }
+    }
+    let terminating = watcher::Config::default().fields("status.phase=Terminating");
+    let namespaces = watcher(Api::<Namespace>::all(watches), terminating).default_backoff().applied_objects();
+    let calls = &calls;
+    let released = namespaces.for_each_concurrent(None, |namespace| async move {
+        match namespace {
+            Ok(namespace) => release(calls, &namespace.name_any()).await,
+            Err(error) => tracing::warn!(%error, "cannot watch namespaces, so their deletion may take long"),
+        }
+    });
+    released.await;
+}
+
+/// Does nothing unless the namespace is being deleted.
+async fn release(calls: &Calls, namespace: &str) {
+    if !calls.is_namespace_terminating(namespace).await {
+        return;
+    }
+    let finalizers = async {
+        for _ in 1..ATTEMPTS {
+            if remove_finalizers(calls, namespace).await.is_ok() {
+                return Ok(());
+            }
+        }
+        remove_finalizers(calls, namespace).await
+    };
+    let (finalizers, members) = tokio::join!(Box::pin(finalizers), end_members(calls, namespace));
+    if let Err(error) = finalizers.and(members) {
+        tracing::warn!(namespace, error = error.message(), "the deletion of this namespace may be delayed");
+    }
+}
+
+async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallError> {
+    // A cluster in another namespace stays, so it must still drop the roles and databases that are deleted here.
+    let is_here = |cluster: &ClusterReference| cluster.namespace.as_ref().is_none_or(|its| its == namespace);
+    remove_finalizer(calls, namespace, FINALIZER, |_: &PostgresCluster| true).await?;
+    remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresRole| is_here(&it.spec.cluster)).await?;
+    remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresDatabase| is_here(&it.spec.cluster)).await
+}
+
+async fn end_members(calls: &Calls, namespace: &str) -> Result<(), CallError> {
+    let members = calls.list::<Pod>(namespace, &format!("{},{}", labels::CLUSTER, labels::POOL)).await?;
+    if !members.is_empty() {
+        try_join_all(members.iter().map(|pod| calls.delete(pod, Deletion::SAME))).await?;
+        tokio::time::sleep(ORDERLY_STOP).await;
+        let by_force = Deletion { grace_seconds: Some(0), ..Deletion::SAME };
+        try_join_all(members.iter().map(|pod| calls.delete(pod, by_force))).await?;
+    }
+    Ok(())
+}
+
+async fn remove_finalizer<K: Object>(
+    calls: &Calls,
+    namespace: &str,
+    finalizer: &str,
+    applies: impl Fn(&K) -> bool,
+) -> Result<(), CallError> {
+    let mut objects = calls.list::<K>(namespace, "").await?;
+    objects.retain(applies);
+    try_join_all(objects.iter().map(|it| calls.set_finalizer::<K>(it.meta(), finalizer, false)))
+        .await
+        .map(drop)
+}

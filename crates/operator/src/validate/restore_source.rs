@@ -1,0 +1,47 @@
+//! Translates `bootstrap.restore.cluster` into the repository and the directory that members restore from.
+
+use api::{PostgresCluster, Repository};
+
+use super::refusal::Refusal;
+use crate::dereference::ObservedCluster;
+
+/// Returns the cluster as if its spec named the repository of the source itself.
+pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Refusal> {
+    let mut cluster = observed.cluster.clone();
+    let spec = &mut cluster.spec;
+    let Some((name, restore)) =
+        spec.bootstrap.restore.as_mut().and_then(|it| Some((it.cluster.clone()?, it)))
+    else {
+        return Ok(cluster);
+    };
+    // Pods keep pgBackRest after the restore, because another pod template would replace them.
+    let backup = spec.backup.get_or_insert_default();
+    if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
+        return Ok(cluster);
+    }
+    let refuse = |why| Refusal::RestoreSource { name: name.clone(), why };
+    let source = observed.objects.restore_source.as_ref().ok_or_else(|| refuse(MISSING))?;
+    let repository =
+        source.spec.backup.as_ref().and_then(|it| it.find_written(restore.repository.as_deref()));
+    let repository = repository.ok_or_else(|| refuse(NO_REPOSITORY))?;
+    let (own, its) = (&spec.bootstrap.init, &source.spec.bootstrap.init);
+    if (&own.database, &own.owner) != (&its.database, &its.owner) {
+        return Err(refuse("has another bootstrap.init.database or owner; write the same here"));
+    }
+    if source.spec.image.is_some() && spec.image.is_none() {
+        return Err(refuse(
+            "has an image of its own, whose extensions and collations its data needs; write spec.image",
+        ));
+    }
+    let status = source.status.clone().unwrap_or_default();
+    restore.cluster_uid.get_or_insert(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
+    // No repository of the user can have a slash in its name.
+    let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
+    backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
+    spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));
+    Ok(cluster)
+}
+
+const MISSING: &str = "does not exist in this namespace; correct the name, or restore from its repository";
+const NO_REPOSITORY: &str = "backs up to no such repository; see its spec.backup";
+const NO_BACKUP: &str = "has not reported a backup; see its condition BackupHealthy";

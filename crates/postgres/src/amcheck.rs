@@ -1,0 +1,75 @@
+//! Checks the structure of tables and B-tree indexes, as `pg_amcheck` does by default.
+//!
+//! That program would leave the extension `amcheck` in every database. Here it exists only within a transaction that is
+//! rolled back. Tested by `tests/servers/checks.rs`.
+
+use std::time::Duration;
+
+use crate::layout::Layout;
+use crate::session::{ConnectError, Session, SqlError};
+
+/// Callers end a check when it stalls, so this bound of a statement is only the last resort.
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The extension may exist in any schema and version, so it is created anew. No event trigger fires for a `replica`.
+const PREPARE: &str =
+    "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
+    DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";
+/// A prepared transaction keeps its locks through a restore, so both checks leave out what is locked exclusively.
+const TABLES: &str = "
+    WITH tables AS MATERIALIZED (
+        SELECT c.oid FROM pg_class c JOIN pg_am a ON a.oid = c.relam
+        WHERE a.amname = 'heap' AND c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p'
+        AND c.oid NOT IN (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation IS NOT NULL))
+    SELECT (SELECT format('table %s, block %s: %s', oid::regclass, blkno, msg)
+            FROM tables, verify_heapam(oid, on_error_stop => true, check_toast => true) LIMIT 1)";
+const INDEXES: &str = "
+    SELECT count(bt_index_check(c.oid))
+    FROM pg_class c JOIN pg_am a ON a.oid = c.relam JOIN pg_index i ON i.indexrelid = c.oid
+    WHERE a.amname = 'btree' AND c.relkind = 'i' AND c.relpersistence = 'p' AND i.indisready AND i.indisvalid
+    AND NOT ARRAY[c.oid, i.indrelid] && ARRAY(SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock')";
+
+#[derive(Debug, thiserror::Error)]
+pub enum AmcheckError {
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// A damaged index is reported in this way, too.
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+    #[error("{0}")]
+    DamagedTable(String),
+}
+
+/// The databases that can be checked; none if the image lacks the extension.
+pub async fn list_databases(session: &Session) -> Result<Vec<String>, SqlError> {
+    const QUERY: &str =
+        "SELECT ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2
+                         AND EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'))";
+    session.value("list the databases", QUERY, &[]).await
+}
+
+/// A session that checks one database.
+#[derive(Debug)]
+pub struct Amcheck {
+    session: Session,
+    /// The server's process, whose work shows whether the check advances.
+    pub process: i32,
+}
+
+impl Amcheck {
+    pub async fn open(layout: &Layout, database: &str) -> Result<Self, AmcheckError> {
+        let session = Session::open_database(layout, database, WEEK).await?;
+        let process = session.value("find the session's process", "SELECT pg_backend_pid()", &[]).await?;
+        Ok(Self { session, process })
+    }
+
+    /// Fails at the first damage.
+    pub async fn run(self) -> Result<(), AmcheckError> {
+        self.session.batch("install amcheck", PREPARE).await?;
+        if let Some(damage) = self.session.value("verify the tables", TABLES, &[]).await? {
+            return Err(AmcheckError::DamagedTable(damage));
+        }
+        self.session.rows("verify the indexes", INDEXES, &[]).await?;
+        Ok(self.session.batch("remove amcheck", "ROLLBACK").await?)
+    }
+}

@@ -1,0 +1,69 @@
+//! The leader is spared: a backup reads a standby, and new members are cloned from that backup.
+
+use anyhow::{Result, ensure};
+use api::names;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::LogParams;
+use serde_json::{Value, json};
+
+use super::{
+    archive_all, begin_restore, expect_condition, expect_rows, request_backup, restore, sql, start_cluster,
+    store,
+};
+use crate::cluster::{Cluster, HEAL};
+use crate::faults::{Fault, exec};
+use crate::scenarios::failover::run_fault_on;
+use crate::steps::sql_on;
+use crate::world::World;
+
+pub(crate) async fn spare_leader(world: &World) -> Result<()> {
+    let cluster = start_cluster(world, "backup-standby", 2).await?;
+    change_backup(world, &cluster, &json!({"from": "standby", "cloneFromSize": "0"})).await?;
+    sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a; CREATE TABLE rotten AS SELECT 1").await?;
+    let backup = request_backup(world, &cluster, "of-standby").await?;
+    ensure!(backup.standby.is_some(), "the leader's files were read: {backup:?}");
+
+    // After this, the backup is on an earlier timeline than the leader.
+    run_fault_on(world, &cluster, Fault::Delete, 2).await?;
+    sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
+    archive_all(world, &cluster).await?;
+    let copy = restore(world, &cluster, "copy", Value::Null).await?;
+    expect_rows(world, &copy, "1,2").await?;
+    add_member_from_backup(world, &cluster, 2).await?;
+
+    // pg_basebackup fails at a page with a wrong checksum, so the backup is the only way.
+    change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
+    sql(world, &cluster, "CHECKPOINT").await?;
+    let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;
+    let file = format!("of={}/{table}", names::paths::PGDATA);
+    let damage = ["dd", "if=/dev/urandom", &file, "bs=100", "count=1", "seek=10", "conv=notrunc"];
+    exec(world, &cluster.namespace, &cluster.look(world).await?.leader_pod()?.name, &damage).await?;
+    add_member_from_backup(world, &cluster, 3).await?;
+
+    // A backup of that page is restored only if the user insists (B8).
+    change_backup(world, &cluster, &json!({"from": "leader"})).await?;
+    let mut options = json!({"backup": request_backup(world, &cluster, "damaged").await?.name});
+    let rescued = begin_restore(world, &cluster, "rescued", store::s3(), &options).await?;
+    expect_condition(world, &rescued, "Ready", "False", "does not pass its verification").await?;
+    options["skipVerification"] = json!(true);
+    expect_rows(world, &begin_restore(world, &cluster, "rescued", store::s3(), &options).await?, "1,2")
+        .await?;
+    world.remove_namespace(&cluster.namespace).await
+}
+
+async fn add_member_from_backup(world: &World, cluster: &Cluster, ordinal: u8) -> Result<()> {
+    cluster.patch(world, &json!({"spec": {"instances": ordinal + 1}})).await?;
+    cluster.whole(world, usize::from(ordinal + 1), HEAL).await?;
+    let pod = names::pod(&cluster.name, ordinal.into());
+    let log = world.api::<Pod>(&cluster.namespace).logs(&pod, &LogParams::default()).await?;
+    ensure!(log.contains("cloned from a backup") && !log.contains("reclone"), "{pod} has copied the leader");
+    let sum = sql_on(world, cluster, &pod, "SELECT sum(a) FROM kept").await?;
+    ensure!(sum == "3", "the rows of {pod} add up to {sum}");
+    Ok(())
+}
+
+/// Changes `spec.backup`, and waits until the operator has passed that on.
+async fn change_backup(world: &World, cluster: &Cluster, change: &Value) -> Result<()> {
+    cluster.patch(world, &json!({"spec": {"backup": change}})).await?;
+    expect_condition(world, cluster, "SpecValid", "True", "").await
+}

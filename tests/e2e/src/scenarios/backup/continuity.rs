@@ -1,0 +1,50 @@
+//! The archive continues when a cluster is deleted and created again, and after a forced promotion (B1, B7).
+
+use anyhow::{Context, Result, ensure};
+use api::names::{self, labels};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::DeleteParams;
+use serde_json::{Value, json};
+
+use super::{archive_all, backed_up, backup, expect_rows, restore, sql, start_cluster};
+use crate::cluster::{Cluster, FORM, HEAL};
+use crate::steps::sql_on;
+use crate::wait;
+use crate::world::World;
+
+pub(crate) async fn continue_archive(world: &World) -> Result<()> {
+    let first = start_cluster(world, "backup-forced", 2).await?;
+    let directory = backed_up(world, &first).await?.cluster_uid;
+    sql(world, &first, "CREATE TABLE kept AS SELECT 1 AS a").await?;
+    first.delete_and_wait(world).await?;
+    let create = async |instances| {
+        let change = json!({"spec": {"instances": instances, "backup": backup()}});
+        Cluster::from_example(world, &first.namespace, "minimal.yaml", &change).await
+    };
+    let cluster = create(2).await?;
+    cluster.whole(world, 2, FORM).await?;
+    ensure!(backed_up(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
+    sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
+
+    // The leader alone writes and archives a row, and is then lost with its volume.
+    create(1).await?.whole(world, 1, HEAL).await?;
+    sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
+    archive_all(world, &cluster).await?;
+    archive_all(world, &cluster).await?;
+    cluster.delete_and_wait(world).await?;
+    let claims = world.api::<PersistentVolumeClaim>(&cluster.namespace);
+    claims.delete(&names::data_claim("pg-0"), &DeleteParams::default()).await?;
+    create(2).await?;
+    wait::until("the old standby runs", FORM, async || Ok(Ok(sql_on(world, &cluster, "pg-1", "").await?)))
+        .await?;
+    let epoch = cluster.look(world).await?.record.context("there is no record")?.epoch;
+    let request = json!({"member": "pg-1", "epoch": epoch, "allowDataLoss": true}).to_string();
+    cluster.patch(world, &json!({"metadata": {"annotations": {labels::PROMOTE: request}}})).await?;
+    cluster.whole(world, 2, HEAL).await?;
+
+    sql(world, &cluster, "INSERT INTO kept VALUES (3)").await?;
+    archive_all(world, &cluster).await?;
+    backed_up(world, &cluster).await?;
+    expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
+    world.remove_namespace(&cluster.namespace).await
+}

@@ -1,0 +1,40 @@
+//! Backups on a volume: made, expired, restored into another cluster, and kept when their cluster is deleted.
+
+use anyhow::Result;
+use api::conditions::types;
+use serde_json::json;
+
+use super::{BACKUP, archive_all, backed_up, expect_condition, expect_rows, request_backup, sql};
+use crate::cluster::{Cluster, FORM, merge};
+use crate::wait;
+use crate::world::World;
+
+pub(crate) async fn use_volume(world: &World) -> Result<()> {
+    let namespace = world.namespace("backup-volume").await?;
+    let create = async |change| Cluster::from_example(world, &namespace, "minimal.yaml", &change).await;
+    let repository = json!({"name": "local", "volume": {"size": "1Gi"}, "retention": {"full": 1}});
+    let mut change = json!({"spec": {"instances": 1, "deletionPolicy": "Delete", "backup": {"repositories": [repository]}}});
+    let original = create(change.clone()).await?;
+    original.whole(world, 1, FORM).await?;
+    expect_condition(world, &original, types::BACKUP_HEALTHY, "True", "lost with its disk").await?;
+    sql(world, &original, "CREATE TABLE kept AS SELECT 1 AS a").await?;
+    let second = request_backup(world, &original, "second").await?;
+    wait::until("the first backup is removed", BACKUP, async || {
+        let left = backed_up(world, &original).await?.repositories.remove(0).backups.unwrap_or_default();
+        wait::when(left.iter().map(|it| &it.name).eq([&second.name]), || format!("{left:?}"))
+    })
+    .await?;
+    sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
+    archive_all(world, &original).await?;
+
+    let from = |source| json!({"metadata": {"name": "copy"}, "spec": {"instances": 1, "bootstrap": {"restore": {"cluster": source}}}});
+    let copy = create(from("gp")).await?;
+    expect_condition(world, &copy, types::SPEC_VALID, "False", "gp does not exist").await?;
+    expect_rows(world, &create(from("pg")).await?, "1,2").await?;
+
+    original.delete_and_wait(world).await?;
+    change["spec"]["backup"]["repositories"][0]["encryptionSecret"] = json!("pg-backup-key");
+    merge(&mut change, &json!({"spec": {"bootstrap": {"restore": {"repository": "local"}}}}));
+    expect_rows(world, &create(change).await?, "1,2").await?;
+    world.remove_namespace(&namespace).await
+}

@@ -1,0 +1,72 @@
+//! Whole namespaces: one is deleted with its cluster, and one gets 40 clusters at once.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use api::PostgresCluster;
+use futures::future::try_join_all;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{Api, DeleteParams, ListParams};
+use serde_json::json;
+
+use super::chart::Release;
+use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::wait;
+use crate::world::World;
+
+/// Deletes a namespace under an operator for all namespaces, and one under an operator whose Role is deleted with it.
+pub(crate) async fn delete_with_cluster(world: &World) -> Result<()> {
+    form_and_delete(world, &world.namespace("deleted").await?).await?;
+    let (release, namespace) = (Release::read(world).await?, world.namespace("deleted").await?);
+    release.install(world, &world.tree, &json!({"watchNamespaces": [namespace]})).await?;
+    let outcome = form_and_delete(world, &namespace).await.and(install_second(world).await);
+    release.restore(world).await?;
+    outcome
+}
+
+/// Helm refuses a release whose cluster-wide objects have the names of another one's.
+async fn install_second(world: &World) -> Result<()> {
+    let chart = world.tree.join("charts/matriarch-operator").display().to_string();
+    let values = "--set=matriarch-crds.enabled=false,watchNamespaces={default}";
+    world.rig(&["helm", "install", "matriarch", &chart, "--dry-run=server", values]).await.map(drop)
+}
+
+async fn form_and_delete(world: &World, namespace: &str) -> Result<()> {
+    // The hook stands for a large database, which stops slowly.
+    let slow = json!({"name": "postgres", "lifecycle": {"preStop": {"exec": {"command": ["sleep", "20"]}}}});
+    let change =
+        json!({"spec": {"deletionPolicy": "Delete", "podTemplate": {"spec": {"containers": [slow]}}}});
+    Cluster::from_example(world, namespace, "minimal.yaml", &change).await?.whole(world, 3, FORM).await?;
+    let all = Api::<Namespace>::all(world.client.clone());
+    all.delete(namespace, &DeleteParams::default()).await?;
+    let ((), took) = wait::until("the namespace is gone", HEAL, async || {
+        Ok(all.get_opt(namespace).await?.map_or(Ok(()), |there| Err(format!("{:?}", there.status))))
+    })
+    .await?;
+    report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL)
+}
+
+/// Reports how long the last of 40 new clusters waits for its first status, and for the verdict on its spec.
+pub(crate) async fn create_many(world: &World) -> Result<()> {
+    const CLUSTERS: usize = 40;
+    let namespace = world.namespace("many").await?;
+    let began = std::time::Instant::now();
+    let create = async |number| {
+        let spec = json!({"instances": 1, "resources": {"requests": {"cpu": "10m", "memory": "256Mi"}}});
+        let change = json!({"metadata": {"name": format!("pg{number}")}, "spec": spec});
+        Cluster::from_example(world, &namespace, "minimal.yaml", &change).await
+    };
+    try_join_all((0..CLUSTERS).map(create)).await?;
+    for (type_, target) in [("Ready", 5), ("SpecValid", 120)] {
+        wait::until("every cluster has the condition", FORM, async || {
+            let all = world.api::<PostgresCluster>(&namespace).list(&ListParams::default()).await?;
+            let conditions = all.into_iter().filter_map(|it| it.status).flat_map(|status| status.conditions);
+            let count = conditions.filter(|condition| condition.type_ == type_).count();
+            wait::when(count == CLUSTERS, || format!("{count} have {type_}"))
+        })
+        .await?;
+        let what = format!("all have a condition {type_}");
+        report_duration(world, &what, began.elapsed(), Duration::from_secs(target), FORM)?;
+    }
+    world.remove_namespace(&namespace).await
+}

@@ -1,0 +1,50 @@
+//! The image and the charts of an earlier revision, for the test of upgrades.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use super::archive::{self, Config, Layer};
+use super::product::{TARGET, make_static};
+use crate::cache::{Cache, Key};
+use crate::{checkout, command, rig};
+
+const REFERENCE: &str = "rig.test/matriarch:earlier";
+const PROGRAMS: [&str; 2] = ["matriarch-agent", "matriarch-operator"];
+
+/// Builds this revision, loads its image into the rig, and returns its tree.
+pub(crate) fn load(revision: &str) -> Result<PathBuf> {
+    let git = |arguments: &[&str]| {
+        command::output(command::command("git", arguments).current_dir(checkout::root()))
+    };
+    let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")])?;
+    let cache = Cache::open()?;
+    let tree = cache.ensure("images", "earlier", &Key::new("earlier 1").with(&commit), "", |tree| {
+        let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
+        let (source, layer) = (scratch.path().join("source.tar"), scratch.path().join("layer.tar"));
+        git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
+        std::fs::create_dir(tree).context("making a directory for the revision")?;
+        command::output(command::command("tar", ["-xf"]).arg(&source).current_dir(tree))?;
+        // In a shared target directory, cargo would take the crates of this checkout for those of the revision.
+        let mut build =
+            checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
+        build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");
+        build.args(PROGRAMS.iter().flat_map(|program| ["--package", program, "--bin", program]));
+        make_static(&mut build)?;
+        command::run(&format!("build the revision {revision}"), build)?;
+        let mut tar = Layer::create(&layer)?;
+        for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
+            tar.directory(directory, 0o755)?;
+        }
+        for program in PROGRAMS {
+            tar.program(
+                &format!("usr/local/bin/{program}"),
+                &scratch.path().join(TARGET).join("debug").join(program),
+            )?;
+        }
+        tar.finish()?;
+        archive::write(REFERENCE, &Config::default(), &layer, &tree.join("image.tar"))
+    })?;
+    rig::load_images(&cache, &[tree.join("image.tar")])?;
+    Ok(tree)
+}
