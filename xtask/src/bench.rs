@@ -1,4 +1,4 @@
-//! Measures on the rig: repetitions, percentiles, and the command that makes the figures.
+//! `cargo xtask bench`: prepares the rig and runs the benchmarks.
 
 mod overhead;
 mod scale;
@@ -24,21 +24,21 @@ enum What {
     /// How long clients cannot write when the primary fails, by fault; JSON lines, and a table of percentiles.
     #[command(disable_help_flag = true)]
     Failover {
-        /// `--faults`, `--then`, `--reps`, `--peer`, `--settings`, `--slice-changes`, `--more-clients`, `--under`, `--away`, `--lasts`, `--out`,
-        /// `--table`; `--help` explains them.
+        /// `--faults`, `--then`, `--reps`, `--peer`, `--settings`, `--slice-changes`, `--more-clients`, `--under`,
+        /// `--away`, `--lasts`, `--out`, `--table`; `--help` explains them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// A backup against pgBackRest run by hand, and what archiving costs pgbench.
+    /// Compares a backup with plain pgBackRest, and measures how much archiving slows pgbench down.
     #[command(disable_help_flag = true)]
     Backup {
         /// `--megabytes`, `--reps`, `--turns`; `--help` explains them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Commits of a member with agent and quorum against the same servers bare, and what an agent takes at rest.
+    /// Compares commits with agent and quorum to plain servers, and measures the resources of an idle agent.
     Overhead(overhead::Arguments),
-    /// What the operator takes with 1, 20, 200 clusters, and how soon an edit has its effect.
+    /// Measures the operator's resources with 1, 20 and 200 clusters, and how soon an edit takes effect.
     #[command(disable_help_flag = true)]
     Scale {
         /// `--clusters`, `--reps`, `--edits`, `--rest`, `--out`, `--table`; `--help` explains them.
@@ -50,10 +50,10 @@ enum What {
 /// Options that measure nothing, so neither a rig nor images are needed.
 const OFFLINE_OPTIONS: [&str; 3] = ["--table", "--help", "-h"];
 
-/// Starts the rig if necessary, installs this tree on it, and measures. A series continues where it ended.
+/// Starts the rig if necessary, installs this tree on it, and measures. An interrupted series is resumed.
 ///
 /// # Errors
-/// When something of that cannot be started.
+/// When the rig or the benchmark cannot be started.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (task, arguments) = match &arguments.what {
         What::Failover { arguments } => ("failover", arguments),

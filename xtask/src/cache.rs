@@ -1,5 +1,5 @@
-//! Where everything lives that is made but not kept in the tree, and how it is named: by the hash of what
-//! it was made from, so that a second run makes nothing and a changed recipe never meets an old result.
+//! The cache of build results outside the tree. Each result is named after the hash of its inputs, so that a second run
+//! builds nothing and changed inputs never get an old result.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -34,13 +34,11 @@ impl Cache {
         Ok(Self { root })
     }
 
-    /// One in another place.
     #[cfg(test)]
     pub(crate) fn at(root: &Path) -> Self {
         Self { root: root.to_owned() }
     }
 
-    /// The directory itself.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
@@ -50,8 +48,8 @@ impl Cache {
         self.root.join(relative)
     }
 
-    /// The path `kind/name-key`, made by `make` when it is not there yet. `make` gets a path of its own and
-    /// its result appears under the final name only when it is whole.
+    /// Returns the path `kind/name-key`, and calls `make` if it is missing. `make` writes to a temporary path, which is
+    /// renamed when the result is complete.
     pub(crate) fn ensure(
         &self,
         kind: &str,
@@ -88,12 +86,12 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
     outcome.with_context(|| format!("removing {}", path.display()))
 }
 
-/// The hash of everything that something is made from.
+/// The hash of all inputs of a cached result.
 #[derive(Clone)]
 pub(crate) struct Key(Sha256);
 
 impl Key {
-    /// A key of one kind of thing; raise its version when the making itself changes.
+    /// Starts a key. `kind` includes a version: raise it when the build steps change.
     pub(crate) fn new(kind: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(kind);

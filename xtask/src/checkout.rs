@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// The root of the checkout. It is where cargo says that this package is; without cargo, where the program was
-/// compiled. Two checkouts may share a target directory, and cargo does not compile again when only the path differs.
+/// The root of the checkout, from cargo's environment at run time, or else at compile time. The compiled path may be
+/// wrong: two checkouts may share a target directory, and cargo does not rebuild when only the path differs.
 pub(crate) fn root() -> PathBuf {
     let now = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let package = now.filter(|it| it.ends_with("xtask")).unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
@@ -24,7 +24,7 @@ pub(crate) fn own_program() -> Result<PathBuf> {
 /// A command that runs another subcommand of this program.
 pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
     let named = own_program()?;
-    // When a build has removed the file, the running program is used: what it started must still be ended.
+    // If a build has removed the file, use the running executable, so that clean-up commands still work.
     let program = if named.exists() { named } else { PathBuf::from("/proc/self/exe") };
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root());

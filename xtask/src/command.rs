@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 
 /// How many lines of a failed program's output an error carries.
 const TAIL: usize = 40;
-/// How often a long step says that it is still alive when nobody watches a terminal.
+/// How often a long step prints its progress when the output is not a terminal.
 const HEARTBEAT: Duration = Duration::from_secs(20);
 /// How often the line on a terminal is redrawn.
 const REDRAW: Duration = Duration::from_millis(200);
@@ -53,7 +53,7 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
                 continue;
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {}
-            // The output is closed, so the end is near; without a pause this would spin until it comes.
+            // The output is closed and the program will exit soon. Sleep to avoid a busy loop until then.
             Err(mpsc::RecvTimeoutError::Disconnected) => thread::sleep(Duration::from_millis(20)),
         }
         if let Some(status) = child.try_wait().context("waiting for a program")? {
@@ -104,7 +104,7 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Becomes the other program; returns only when that is not possible.
+/// Replaces this process with the command. Returns only if `exec` fails.
 pub(crate) fn replace(command: &mut Command) -> Result<ExitCode> {
     let error = command.exec();
     Err(error).with_context(|| format!("starting {}", describe(command)))

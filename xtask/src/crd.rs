@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{checkout, command, workspace};
 
-/// Where copies of the generated texts are kept, each in a file that is called as `kubectl get` calls the resource.
+/// The directories with the generated CRDs. Each file is named after the plural of its resource.
 const COPIES: [&str; 2] = ["crds", "charts/matriarch-crds/files"];
 
 /// Generates the custom resource definitions.
@@ -17,7 +17,6 @@ pub(crate) struct Arguments {
     check: bool,
 }
 
-/// Writes or checks.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut generator = workspace::program("crd", "dev")?;
     let text = command::output(&mut generator).context("generating the definitions")?;

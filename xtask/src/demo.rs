@@ -19,7 +19,6 @@ use crate::deploy::{self, Options, Target};
 use crate::rig::StartedRig;
 use crate::{command, packages};
 
-/// The namespace of the demonstration.
 const NAMESPACE: &str = "matriarch-demo";
 /// The cluster's name in the example.
 const CLUSTER: &str = "pg";
@@ -28,7 +27,7 @@ const MEMBERS: &str = "matriarch.dev/cluster=pg";
 /// Bound of each wait.
 const BOUND: Duration = Duration::from_secs(240);
 
-/// Three members, a primary that dies, and a client that noticed only a gap.
+/// Starts three members, kills the primary, and shows that a client sees only a short pause.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Use this cluster instead of the rig; needs `kubectl` and `helm`, and images that its nodes can pull.
@@ -142,7 +141,7 @@ struct PrimaryPod {
     uid: String,
 }
 
-/// Waits until three ready members are labelled, one of them as the primary, which is not `former`'s very pod.
+/// Waits until three ready members are labelled, and the primary is a different pod than `former`.
 fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<PrimaryPod> {
     until(|| {
         let mut get = target.kubectl([
@@ -212,7 +211,7 @@ fn remove_namespace(target: &Target) -> Result<()> {
     }
     let patch = r#"{"spec":{"deletionPolicy":"Delete"}}"#;
     let kind = "postgrescluster";
-    // Neither may exist any more.
+    // Ignore errors: the cluster or its CRD may be gone already.
     let _ = command::output(&mut target.kubectl([
         "patch",
         kind,

@@ -9,19 +9,19 @@ use serde_json::{Value, json};
 use crate::{checkout, command, images};
 
 pub(crate) const CHARTS: [&str; 2] = ["matriarch-crds", "matriarch-operator"];
-/// The chart that brings the other along.
+/// The operator's chart, which includes the chart of the CRDs.
 const OPERATOR: &str = "matriarch-operator";
 /// The release's name, as the chart's own instructions have it.
 pub(crate) const RELEASE: &str = "matriarch";
 /// Where the operator runs.
 pub(crate) const NAMESPACE: &str = "matriarch";
 
-/// Which cluster.
+/// The Kubernetes cluster to install on.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
-    /// The rig, with its own programs.
+    /// The rig, with its own `kubectl` and `helm`.
     Rig,
-    /// Another one, with the programs of the user.
+    /// The cluster of this kubeconfig, with the user's `kubectl` and `helm`.
     Own(PathBuf),
 }
 
@@ -67,15 +67,14 @@ impl Default for Options {
 #[derive(clap::Args)]
 pub(crate) struct Arguments {}
 
-/// The subcommand.
 pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
     run(&Target::Rig, &Options::default())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Installs or upgrades the operator with its definitions and waits until it is there.
+/// Installs or upgrades the operator and its CRDs, and waits until it is ready.
 ///
-/// Definitions that somebody else installed are left alone: removing or adopting them could end clusters that are not ours.
+/// CRDs from another installation are left alone, because removing or adopting them could delete foreign clusters.
 pub(crate) fn run(target: &Target, options: &Options) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
@@ -99,7 +98,7 @@ pub(crate) fn run(target: &Target, options: &Options) -> Result<()> {
     command::run("wait for the operator", status)
 }
 
-/// Fails when the definitions are there and not of our release; says which clusters rest on them.
+/// Fails if the CRDs exist and do not belong to our release. The error names the clusters that use them.
 fn refuse_foreign_definitions(target: &Target) -> Result<()> {
     const NAME: &str = "postgresclusters.matriarch.dev";
     let mut get =
@@ -122,7 +121,7 @@ fn refuse_foreign_definitions(target: &Target) -> Result<()> {
 /// The values of the operator's chart.
 fn values_of(options: &Options) -> Value {
     let (named, digest) = options.image.split_once('@').unwrap_or((&options.image, ""));
-    // What follows a colon and has a slash is the port of a registry.
+    // A colon with a slash after it starts the port of a registry, not a tag.
     let tagged = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     let (repository, tag) = tagged.unwrap_or((named, "latest"));
     let postgres: serde_json::Map<String, Value> =

@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     arguments: Vec<String>,
 }
 
-/// The test among the servers of one major.
+/// The command that runs the test on the servers of one major version.
 pub(crate) fn command(servers: &Servers, arguments: &[String]) -> Result<Command> {
     let programs = workspace::tests(&["--test", "faithful"])?;
     let mut test = programs.first().context("cargo built no test `faithful`")?.beside(servers)?;
@@ -27,7 +27,7 @@ pub(crate) fn command(servers: &Servers, arguments: &[String]) -> Result<Command
     Ok(test)
 }
 
-/// Runs it for every major.
+/// Runs the test for each selected major version.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut well = true;
     for servers in servers::ensure(|major| arguments.major.is_none_or(|only| only == major))? {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::command;
 
-/// Everything that building images and running the rig calls by name.
+/// The packages that are needed to build images and run the rig.
 const NEEDED: [&str; 14] = [
     "ca-certificates",
     "conntrack",
@@ -34,7 +34,7 @@ pub(crate) fn ensure_installed() -> Result<()> {
     install(&NEEDED)
 }
 
-/// Installs those of these packages that are missing, for what few people need.
+/// Installs those of `packages` that are missing.
 pub(crate) fn install(packages: &[&str]) -> Result<()> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| !installed(package)).collect();
     if missing.is_empty() {

@@ -1,7 +1,7 @@
-//! Writes the tables of rights in `docs/security.md`: what the chart grants to the operator and the operator to members, as
-//! both are rendered, each rule with its reason.
+//! Writes the tables of rights in `docs/security.md`: the rendered RBAC rules of the operator and of members, each with
+//! its reason.
 //!
-//! A rule without a reason fails, and so does a reason without a rule: whoever changes rights has to say why.
+//! A rule without a reason is an error, and so is a reason without a rule, so every change of rights is explained.
 
 mod reasons;
 
@@ -35,7 +35,6 @@ struct Rule {
     verbs: Vec<String>,
 }
 
-/// Writes or checks.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let path = checkout::root().join(PAGE);
     let there = std::fs::read_to_string(&path).with_context(|| format!("reading {PAGE}"))?;
@@ -56,7 +55,7 @@ fn member_rules() -> Result<Vec<Rule>> {
     serde_json::from_str(&text).context("reading the members' Role")
 }
 
-/// All that the chart binds to the operator's ServiceAccount: the ClusterRole, and the Role for the election of a leader.
+/// The rules that the chart binds to the operator's ServiceAccount: the ClusterRole, and the Role for leader election.
 fn operator_rules() -> Result<Vec<Rule>> {
     let helm = golang::helm(&Cache::open()?)?;
     let mut template = command::command(&helm, ["template", "matriarch-operator"]);
@@ -83,7 +82,7 @@ fn rules_of(rendered: &str) -> Result<Vec<Rule>> {
         .filter(|text| text.contains("\nkind: Role\n") || text.contains("\nkind: ClusterRole\n"))
     {
         let object: Object = serde_yaml::from_str(text).context("reading a rendered Role")?;
-        // These only add to the roles of users.
+        // Aggregated roles only extend the roles of users.
         let aggregated = object.metadata.labels.keys().any(|key| key.contains("/aggregate-to-"));
         if ["Role", "ClusterRole"].contains(&object.kind.as_str()) && !aggregated {
             rules.extend(object.rules);

@@ -30,24 +30,23 @@ const VARIABLE: &str = "MATRIARCH_POSTGRES";
 pub(crate) const PGBACKREST: &str = "MATRIARCH_PGBACKREST";
 pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 
-/// What does not matter for tests and takes most of the space, and devices, which a root file system gets by a mount.
+/// Not unpacked: large files that tests do not need, and devices, which are mounted instead.
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
 /// One major's root file system.
 pub(crate) struct Servers {
-    /// The major version.
     pub(crate) major: u8,
     root: PathBuf,
 }
 
-/// The wanted ones of the supported majors, oldest first; images and root file systems are made when they are missing, which
-/// takes a minute or two.
+/// Returns the servers of the wanted majors, oldest first. Building missing images and root file systems takes a minute
+/// or two.
 pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<Servers>> {
     packages::ensure_installed()?;
     let cache = Cache::open()?;
     let mut servers = Vec::new();
     for (major, archive) in images::postgres(&cache, wanted)? {
-        // The archive's name holds the hash of what it was made from.
+        // The archive's name contains the hash of its inputs.
         let key = Key::new("servers 1").with(archive.to_string_lossy().as_bytes());
         let root =
             cache.ensure("servers", &major.to_string(), &key, "", |root| unpack(major, &archive, root))?;
@@ -58,7 +57,7 @@ pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<Servers>> {
 }
 
 impl Servers {
-    /// Starts the program that is its next argument inside.
+    /// A command that runs its next argument inside this root file system.
     pub(crate) fn runner(&self) -> Result<Command> {
         let mut runner = Command::new("unshare");
         runner.args(["--mount", "--pid", "--net", "--ipc", "--fork", "--kill-child=SIGKILL", "--"]);
@@ -67,11 +66,11 @@ impl Servers {
     }
 }
 
-/// Brings the programs that these variables name inside. Returns the variables with the places where they are there.
+/// Makes pgBackRest and the S3 server available in the root file system. Returns their variables with the paths inside.
 fn bring_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
-        // It runs in one place only. The empty directory stays in the root file system, the mount goes with its namespace.
+        // pgBackRest runs only at this path. The mount ends with the namespace and leaves an empty directory.
         let home = images::pgbackrest::Bundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
@@ -126,7 +125,7 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     mount("proc", below("proc"), "proc", plain | MountFlags::NOEXEC, None).context("mounting /proc")?;
     mount_bind_recursive("/dev", below("dev")).context("mounting /dev")?;
     mount("tmpfs", below("dev/shm"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /dev/shm")?;
-    // In memory: these tests kill processes and never cut the power, and their servers write a lot.
+    // Use tmpfs: the servers write a lot, and these tests kill processes but never cut the power.
     mount("tmpfs", below("tmp"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /tmp")?;
     fs::copy(&inside.program, below("tmp/program")).context("copying the program inside")?;
     let tools = bring_tools(&inside.root)?;

@@ -1,6 +1,6 @@
-//! Runs the simulator of the protocol: `cargo xtask sim --seeds 2000`, `--seed N` to see one again; with
-//! `--exhaustive` the model checker instead, with `--elector` the simulator of the generic leader election; each takes the
-//! arguments after it.
+//! Runs the simulator of the protocol: `cargo xtask sim --seeds 2000`, `--seed N` to see one again; with `--exhaustive`
+//! the model checker instead, with `--elector` the simulator of the generic leader election; each takes the arguments
+//! after it.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ pub(crate) struct Arguments {
     arguments: Vec<String>,
 }
 
-/// Becomes the simulator, optimised: a seed is thousands of decisions.
+/// Execs a release build of the simulator, because each seed takes thousands of decisions.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (first, rest) = match arguments.arguments.split_first() {
         Some((first, rest)) if first == "--exhaustive" => ("matriarch-model", rest),

@@ -1,4 +1,4 @@
-//! Which commands there are.
+//! The subcommands of `cargo xtask`.
 
 use std::process::ExitCode;
 
@@ -35,16 +35,12 @@ pub(crate) enum Task {
     Sim(sim::Arguments),
     /// Compare the simulator's model of PostgreSQL with real servers.
     Differential(differential::Arguments),
-    /// Run a program among the servers of one major version.
+    /// Run a program in the root file system of one major version of PostgreSQL.
     #[command(hide = true)]
     Servers(servers::Arguments),
 }
 
 impl Task {
-    /// Does it.
-    ///
-    /// # Errors
-    /// What went wrong, with what to do about it.
     pub(crate) fn run(self) -> Result<ExitCode> {
         match self {
             Self::Rig(arguments) => rig::run(arguments),

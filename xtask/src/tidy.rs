@@ -13,13 +13,13 @@ use crate::{checkout, command};
 
 /// Lines that a source file may have without its tests.
 const LONGEST: usize = 600;
-/// A `main.rs` only chooses and reports; in lines.
+/// The maximum number of lines of a `main.rs`, which only dispatches and reports.
 const LONGEST_MAIN: usize = 40;
 /// Directories with sources of ours.
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
 /// What a pure crate may depend on, tests aside.
 const PURE: [(&str, &[&str]); 1] = [("crates/ha", &["serde", "serde_json", "thiserror"])];
-/// What must not occur in the sources of a pure crate, tests aside: time, chance and the outside world.
+/// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [
     "std::time::Instant",
     "std::time::SystemTime",
@@ -31,7 +31,7 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// Crates that must not know each other.
+/// Crates, each with the crates that it must not depend on.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
@@ -103,7 +103,7 @@ fn forbidden_dependencies(tree: &Path) -> Result<Vec<String>> {
     for (directory, forbidden) in FORBIDDEN_DEPENDENCIES {
         for name in dependencies(&tree.join(directory))? {
             if forbidden.contains(&name.as_str()) {
-                // The definitions need kube's derive, which is why `api` is not on that list.
+                // `api` may depend on `kube`, because the CRDs need its derive macro.
                 offenders.push(format!("{directory} depends on {name}"));
             }
         }
@@ -170,7 +170,7 @@ fn empty_names(tree: &Path) -> Result<Vec<String>> {
                     && ["Manager", "Helper", "Utils", "helper", "helpers", "utils", "util"]
                         .into_iter()
                         .any(|empty| name.ends_with(empty))
-                    // Kubernetes' own word for who owns a field.
+                    // This is Kubernetes' term for the owner of a field.
                     && name != "FieldManager"
                     && !line.trim_start().starts_with("//")
                 {
@@ -212,7 +212,7 @@ fn without_tests(text: &str) -> &str {
     }
 }
 
-/// Source files of ours that are not tests by their place.
+/// Our source files, except those whose path marks them as tests.
 fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for directory in SOURCES {

@@ -1,7 +1,7 @@
 //! Programs of this workspace for this machine, tests included.
 //!
-//! All of them are compiled with `--workspace`, whichever are wanted. For a single package, cargo chooses other features of the
-//! dependencies and compiles them and our own crates once more.
+//! All of them are compiled with `--workspace`, whichever are wanted. For a single package, cargo chooses other
+//! features of the dependencies and compiles them and our own crates once more.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,6 @@ use crate::{checkout, command};
 /// A test program, as cargo compiled it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TestProgram {
-    /// The package that it belongs to.
     pub(crate) package: String,
     /// The library, the program or the file that it tests.
     pub(crate) name: String,
@@ -27,12 +26,12 @@ pub(crate) struct TestProgram {
 }
 
 impl TestProgram {
-    /// What `cargo test` starts.
+    /// The command that `cargo test` would run.
     pub(crate) fn command(&self) -> Command {
         self.in_its_directory(Command::new(&self.path))
     }
 
-    /// The same beside the PostgreSQL servers of one major version.
+    /// The same command, inside the root file system of one major version of PostgreSQL.
     pub(crate) fn beside(&self, servers: &Servers) -> Result<Command> {
         let mut runner = servers.runner()?;
         runner.arg(&self.path);
@@ -129,7 +128,7 @@ mod tests {
         let of = |id, kind| test_program(&artifact(id, kind, true)).unwrap();
         let found = of("path+file:///src/crates/postgres#matriarch-postgres@0.1.0", "test");
         assert_eq!((found.package.as_str(), found.integration), ("matriarch-postgres", true));
-        // Cargo leaves the name out where the directory has the same.
+        // Cargo omits the package's name if it equals that of the directory.
         let found = of("path+file:///src/xtask#0.1.0", "bin");
         assert_eq!((found.package.as_str(), found.integration), ("xtask", false));
         assert_eq!(found.command().get_current_dir(), Some(Path::new("/src/xtask")));

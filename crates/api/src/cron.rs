@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// A text is no cron expression.
+/// Why a text is not a valid cron expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} {why}; write minute, hour, day of month, month and day of week in UTC, such as \"0 1 * * 0\" for Sundays at 01:00, or @daily"
@@ -42,18 +42,18 @@ impl FromStr for Cron {
 }
 
 impl Cron {
-    /// The last time that is not after this one.
+    /// The last occurrence at or before `now`.
     pub fn last(&self, now: Timestamp) -> Option<Timestamp> {
         self.0.find_previous_occurrence(&Second::of(now), true).ok()?.timestamp()
     }
 
-    /// The first time after this one.
+    /// The first occurrence after `now`.
     pub fn next(&self, now: Timestamp) -> Option<Timestamp> {
         self.0.find_next_occurrence(&Second::of(now), false).ok()?.timestamp()
     }
 }
 
-/// Seconds since 1970, in UTC, where every time of the clock happens once.
+/// Seconds since 1970 in UTC, which never skips or repeats a time of day.
 #[derive(Clone, Copy, Debug)]
 struct Second(i64);
 

@@ -1,7 +1,7 @@
 //! The schema of `PostgresRole` and `PostgresDatabase`, and the names that they may have in PostgreSQL.
 //!
-//! The operator renders all roles and databases of a cluster into [`WantedObjects`]. The leading agent creates them and reports the
-//! result in [`Applied`].
+//! The operator renders all roles and databases of a cluster into [`WantedObjects`]. The leading agent creates them and
+//! reports the result in [`Applied`].
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
@@ -57,7 +57,7 @@ pub struct PostgresRoleSpec {
     #[serde(default = "yes")]
     pub login: bool,
 
-    /// The database in the addresses of the role's Secret. By default the one that is called like the role.
+    /// The database in the URIs of the role's Secret. By default the one with the name of the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub database: Option<String>,
@@ -122,7 +122,7 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub owner: String,
 
-    /// Extensions in the database. One that another needs comes before it. None is ever dropped.
+    /// Extensions in the database. List each one after those that it depends on. Extensions are never dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
@@ -155,8 +155,8 @@ pub struct Extension {
     /// Its name, such as `pg_trgm`. The image must have it.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension that only a
-    /// superuser can make.
+    /// The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension
+    /// that only a superuser can make.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub schema: Option<String>,
@@ -190,7 +190,7 @@ pub struct ClusterReference {
     /// Name of the PostgresCluster.
     #[schemars(length(min = 1, max = 40))]
     pub name: String,
-    /// Its namespace. By default that of this object; any other one needs `spec.databaseNamespaces` of the PostgresCluster.
+    /// Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
@@ -256,8 +256,8 @@ impl Kind {
         }
     }
 
-    /// Returns why this name is refused; `None` for a valid one. The schema cannot refuse all of them, because the name may be that of
-    /// the resource itself.
+    /// Returns why this name is refused; `None` for a valid one. The schema cannot refuse all of them, because the name
+    /// may be that of the resource itself.
     pub fn refusal(self, name: &str) -> Option<String> {
         let reserved = match self {
             Self::Role => ["postgres", "public", "none"].as_slice(),

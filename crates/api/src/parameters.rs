@@ -1,8 +1,8 @@
 //! Refuses parameters of PostgreSQL that users must not set.
 //!
-//! The code checks the spelling in any case, the syntax and minimum values, so that no name or value can add a line to a
-//! configuration file. The list follows `docs/protocol.md` §2 "Settings". An admission policy of the chart refuses the
-//! same names earlier; `tests/crd.rs` compares its list with this one.
+//! The code checks the spelling in any case, the syntax and minimum values, so that no name or value can add a line to
+//! a configuration file. The list follows `docs/protocol.md` §2 "Settings". An admission policy of the chart refuses
+//! the same names earlier; `tests/crd.rs` compares its list with this one.
 
 /// The most parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;

@@ -86,9 +86,9 @@ impl JsonSchema for Scalar {
     }
 }
 
-/// Any value but an object or a list. `x-kubernetes-int-or-string` would refuse `0.5` and `off` with a message that does not
-/// say how to write them, and a schema has no type for "string, number or truth value": so the type stays open, and bounds that
-/// nothing meets keep objects and lists out.
+/// Accepts any value but an object or a list. `x-kubernetes-int-or-string` would refuse `0.5` and `off` with an
+/// unhelpful message, and schemas have no type "string, number or boolean". So the type stays open, and contradictory
+/// bounds exclude objects and lists.
 pub(crate) fn schema_of_scalar(max_length: u32, pattern: &str) -> Schema {
     json_schema!({
         "x-kubernetes-preserve-unknown-fields": true,

@@ -142,9 +142,9 @@ pub struct PostgresSettings {
 pub struct DurabilitySettings {
     /// Whether commits wait.
     pub mode: DurabilityMode,
-    /// For how many standbys.
+    /// How many standbys a commit waits for.
     pub acks: u32,
-    /// What to do without them.
+    /// What to do without enough standbys.
     pub when_short: WhenShort,
     /// In mode `async`, how far behind a successor may be, in bytes.
     pub max_lag_bytes: u64,

@@ -1,4 +1,4 @@
-//! Sizes in bytes, written as Kubernetes quantities such as `10Gi`, `16Mi` or `1.5Gi`, without milli-bytes and exponents.
+//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, without milli-bytes and exponents.
 
 use std::{fmt, str::FromStr};
 

@@ -1,5 +1,5 @@
-//! Today's definition takes every object that a released one took: objects in a cluster and manifests in repositories
-//! outlive the operator that they were written for.
+//! The current CRD accepts every object that a released CRD accepted, because stored objects and manifests outlive the
+//! version of the operator that they were written for.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -8,14 +8,14 @@ mod samples;
 use samples::{assert_says, samples, text};
 use serde_json::{Value, json};
 
-/// CEL rules that changed since a release and were shown to refuse nothing new, which no test can tell by their text.
+/// CEL rules that changed since a release and were shown to refuse nothing new. A test cannot derive that from a text.
 const SHOWN_TO_BE_WIDER: [&str; 8] = [
     // The released rules, which refuse a change only once there is data.
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass))",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!isQuantity(self.spec.storage.size) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >= 0)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap))",
-    // In the place of `minimum: 15`, for the sake of its message.
+    // Replaces `minimum: 15`, to give a better message.
     "self >= 15",
     // Only about fields that no released version had.
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
@@ -23,11 +23,11 @@ const SHOWN_TO_BE_WIDER: [&str; 8] = [
     "!has(self.bootstrap.restore) || (has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
 ];
 
-/// Limits from above: a greater one takes more.
+/// Upper limits: a greater one accepts more.
 const MOST: [&str; 4] = ["maximum", "maxLength", "maxItems", "maxProperties"];
-/// Limits from below: a smaller one takes more.
+/// Lower limits: a smaller one accepts more.
 const LEAST: [&str; 4] = ["minimum", "minLength", "minItems", "minProperties"];
-/// Constraints that take more only when they go.
+/// Constraints that may be removed, but neither added nor changed.
 const EXACT: [&str; 10] = [
     "pattern",
     "format",
@@ -51,7 +51,7 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// The schema of any scalar as one of integers and strings, which takes less. Others stay as they are.
+/// Converts a schema for any scalar into the narrower int-or-string schema. Returns other schemas unchanged.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
     // No list and no object meets these.
@@ -66,7 +66,7 @@ fn without_other_scalars(schema: &Value) -> Value {
     schema
 }
 
-/// Everything by which `today` takes less than `released`, or keeps less of it.
+/// Lists each way in which `today` accepts or stores less than `released`.
 fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     let today = &without_other_scalars(today);
     let mut found = Vec::new();

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// From the package's directory, where cargo runs tests.
+/// Relative to the package's directory, where cargo runs tests.
 const CHECKED_IN: &str = "../../crds";
 
 #[test]
@@ -35,7 +35,7 @@ fn the_definition_is_small() {
     }
 }
 
-/// Every rule of a schema, with where it stands.
+/// Every CEL rule of a schema, with its path.
 fn rules(path: &str, schema: &Value) -> Vec<(String, String)> {
     let own = schema["x-kubernetes-validations"].as_array().into_iter().flatten();
     let mut all: Vec<_> =

@@ -12,7 +12,7 @@ use serde_json::Value;
 enum Harmless {
     /// None: the field must not be there.
     Never,
-    /// None but false, 0 and the empty text, which say the same as no field.
+    /// Only `false`, 0 and the empty string, which mean the same as a missing field.
     Unset,
     /// These texts.
     Texts(&'static [&'static str]),
@@ -43,7 +43,7 @@ const POD: [(&str, Harmless); 5] = [
     ),
 ];
 
-/// Fields of a container. A probe or hook with a host of its own has the node's kubelet connect to that host.
+/// Fields of a container. A probe or hook with a `host` makes the node's kubelet connect to that host.
 const CONTAINER: [(&str, Harmless); 14] = [
     ("securityContext.privileged", Harmless::Unset),
     (
@@ -138,7 +138,7 @@ pub fn host_access(template: &PodTemplateSpec) -> Vec<String> {
     found
 }
 
-/// What there is at `path` below `value`, each with its full path, which begins with `at`.
+/// The values at `path` below `value`, each with its full path, which begins with `at`.
 fn values<'a>(value: &'a Value, at: &str, path: &str) -> Vec<(String, &'a Value)> {
     let (first, rest) = path.split_once('.').map_or((path, None), |(first, rest)| (first, Some(rest)));
     let name = first.trim_end_matches("[]");

@@ -1,5 +1,5 @@
-//! Entries beside the members' settings, in the ConfigMap that members watch. Each belongs to a controller of its own, so
-//! that the settings can be applied without them.
+//! Entries beside the members' settings, in the ConfigMap that members watch. Each belongs to a controller of its own,
+//! so that the settings can be applied without them.
 
 use std::collections::BTreeMap;
 

@@ -31,7 +31,7 @@ use crate::world::World;
 const PACE: Duration = Duration::from_millis(150);
 /// An image with this in its name cannot be pulled.
 pub const MISSING_IMAGE: &str = "no-such";
-/// What the scheduler says of a pod that no node fits.
+/// The scheduler's message for a pod that fits no node.
 pub const NO_NODE: &str = "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector.";
 
 /// The simulation, which ends when this is dropped.
@@ -165,7 +165,7 @@ fn next(cluster: &str, record: &Record, ready: &[PodFacts], settings: &MemberSet
     let leader = match pod_of(&leads) {
         Some(_) if away.contains(&leads) => successor().or(pod_of(&leads)),
         Some(pod) => Some(pod),
-        // The leader may return, unless it must hand over.
+        // The leader may return, unless the operator asks for a switchover.
         None if away.contains(&leads) => successor(),
         None => None,
     }?;

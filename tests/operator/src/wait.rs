@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// The usual bound. Only a test that hangs takes this long.
 pub const BOUND: Duration = Duration::from_secs(60);
-/// Between two checks.
+/// The pause between two checks.
 const PACE: Duration = Duration::from_millis(100);
 
 /// Checks until `look` returns `Ok`. The last `Err` says what was seen instead.

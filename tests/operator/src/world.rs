@@ -85,7 +85,6 @@ impl World {
         self.as_user(&format!("system:serviceaccount:{}:{name}", self.namespace)).await
     }
 
-    /// The namespace's UID.
     pub async fn uid(&self) -> String {
         let all = Api::<Namespace>::all(self.calls.client().clone());
         all.get(&self.namespace).await.unwrap().uid().unwrap()
@@ -113,7 +112,6 @@ impl World {
         object.map(|object| serde_json::to_value(object).unwrap())
     }
 
-    /// Deletes one object.
     pub async fn delete(&self, kind: &Kind, name: &str) {
         self.dynamic(kind).delete(name, &DeleteParams::default()).await.unwrap();
     }
@@ -148,7 +146,6 @@ impl World {
         self.api().get(name).await.unwrap()
     }
 
-    /// A cluster's status.
     pub async fn status(&self, name: &str) -> PostgresClusterStatus {
         self.cluster(name).await.status.unwrap_or_default()
     }
@@ -171,8 +168,8 @@ impl World {
         .await
     }
 
-    /// Waits until the cluster is healthy: ready, with nothing going on and nobody missing, all in
-    /// the electorate, in its newest generation.
+    /// Waits until the cluster is healthy in its newest generation: all members are ready, all standbys are in the
+    /// electorate, and no change is in progress.
     pub async fn wait_until_healthy(&self, name: &str) -> PostgresCluster {
         wait::until("a healthy cluster", || async {
             let cluster = self.cluster(name).await;
@@ -196,12 +193,10 @@ impl World {
         pods
     }
 
-    /// The record of a cluster.
     pub async fn record(&self, cluster: &str) -> RecordRead {
         self.records(cluster).read().await
     }
 
-    /// Where the record of a cluster is.
     pub fn records(&self, cluster: &str) -> RecordStore {
         RecordStore::new(self.calls.clone(), &self.namespace, names::lease(cluster))
     }
@@ -210,13 +205,10 @@ impl World {
 /// A kind of object, for untyped access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
-    /// `apps`, empty for the first ones.
+    /// Such as `apps`; empty for the core group.
     pub group: &'static str,
-    /// `v1`.
     pub version: &'static str,
-    /// `StatefulSet`.
     pub kind: &'static str,
-    /// `statefulsets`.
     pub plural: &'static str,
 }
 
@@ -236,27 +228,18 @@ impl Kind {
     }
 }
 
-/// `PostgresCluster`.
 pub const CLUSTER: Kind = Kind::new("matriarch.dev", "v1alpha1", "PostgresCluster", "postgresclusters");
-/// `ServiceAccount`.
 pub const SERVICE_ACCOUNT: Kind = Kind::new("", "v1", "ServiceAccount", "serviceaccounts");
 pub const ROLE: Kind = Kind::new("rbac.authorization.k8s.io", "v1", "Role", "roles");
-/// `RoleBinding`.
 pub const ROLE_BINDING: Kind = Kind::new("rbac.authorization.k8s.io", "v1", "RoleBinding", "rolebindings");
 pub const SECRET: Kind = Kind::new("", "v1", "Secret", "secrets");
 pub const SERVICE: Kind = Kind::new("", "v1", "Service", "services");
-/// `ConfigMap`.
 pub const CONFIG_MAP: Kind = Kind::new("", "v1", "ConfigMap", "configmaps");
 pub const LEASE: Kind = Kind::new("coordination.k8s.io", "v1", "Lease", "leases");
-/// `EndpointSlice`.
 pub const SLICE: Kind = Kind::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices");
-/// `PodDisruptionBudget`.
 pub const BUDGET: Kind = Kind::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets");
-/// `NetworkPolicy`.
 pub const NETWORK_POLICY: Kind = Kind::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies");
-/// `StatefulSet`.
 pub const STATEFUL_SET: Kind = Kind::new("apps", "v1", "StatefulSet", "statefulsets");
-/// `PersistentVolumeClaim`.
 pub const CLAIM: Kind = Kind::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims");
 pub const POD: Kind = Kind::new("", "v1", "Pod", "pods");
 
@@ -278,8 +261,8 @@ pub const KINDS: [Kind; 14] = [
     POD,
 ];
 
-/// Installs the definitions, the rights of the operator and the admission policies as the charts have them, and waits until
-/// all are in force.
+/// Installs the definitions, the rights of the operator and the admission policies as the charts have them, and waits
+/// until all are in force.
 async fn install(client: Client) {
     let params = PatchParams::apply("tests").force();
     for entry in std::fs::read_dir(tree().join("crds")).unwrap() {

@@ -1,6 +1,6 @@
-//! `bench overhead`: members with agents and the same servers bare, in a root file system of the images.
+//! `bench overhead`: compares members with plain PostgreSQL servers, in the root file system of an image.
 //!
-//! The program is built as the product's are, static and optimised: a figure of memory of any other build says nothing.
+//! The program is static and optimised like the product, because other builds would give misleading memory figures.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, images, servers};
 
-/// What to measure, and where to note it.
+/// What to measure, and where to write the results.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Arguments {
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     options: Vec<String>,
 }
 
-/// Measures. A series goes on where it was left.
+/// Runs the benchmark. An interrupted series is resumed.
 ///
 /// # Errors
 /// When there are no servers of that version, or the program does not start.
@@ -40,6 +40,6 @@ pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     out.parent().map_or(Ok(()), std::fs::create_dir_all).context("making a directory for the lines")?;
     let lines = OpenOptions::new().create(true).read(true).append(true).open(&out);
     let lines = lines.with_context(|| format!("opening {}", out.display()))?;
-    // Inside there is nothing of this machine's file system: the program gets its file as standard input.
+    // The program cannot see the host's file system, so it gets the results file as standard input.
     super::run_program(servers.runner()?.arg(program).arg("overhead").args(&wanted.options).stdin(lines))
 }

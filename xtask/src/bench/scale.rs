@@ -9,10 +9,10 @@ use crate::checkout;
 use crate::images;
 use crate::rig::{CONTROLLER, StartedRig};
 
-/// Starts the control plane unless it runs, and measures. A series goes on where it was left.
+/// Starts the control plane if necessary, and measures. An interrupted series is resumed.
 ///
 /// # Errors
-/// When something of that cannot be started.
+/// When the control plane or the benchmark cannot be started.
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     let offline = arguments.iter().any(|it| super::OFFLINE_OPTIONS.contains(&it.as_str()));
     let programs = images::programs("release", &["matriarch-bench"])?;

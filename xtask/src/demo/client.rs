@@ -1,4 +1,4 @@
-//! The demonstration's client: a pod that writes, asked by way of the API server.
+//! The demonstration's client: a pod that writes rows and is queried through the API server.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,12 +16,11 @@ pub(super) const IMAGE: &str = "rig.test/matriarch-client:dev";
 const POD: &str = "client";
 const PORT: u16 = 8080;
 
-/// A running client.
 pub(super) struct Client<'a> {
     target: &'a Target,
 }
 
-/// Starts it and waits for its first acknowledged rows.
+/// Starts the client and waits for its first acknowledged rows.
 pub(super) fn start<'a>(target: &'a Target, image: &str) -> Result<Client<'a>> {
     command::feed(
         &mut target.kubectl(["create", "--filename", "-"])?,

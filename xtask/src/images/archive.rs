@@ -22,12 +22,12 @@ pub(crate) struct Config {
     pub(crate) entrypoint: Vec<String>,
     /// User, by name or number.
     pub(crate) user: String,
-    /// Where it starts.
+    /// The working directory.
     pub(crate) directory: String,
 }
 
 impl Config {
-    /// What of this belongs into a key.
+    /// The configuration as an input of a cache key.
     pub(crate) fn fingerprint(&self) -> String {
         format!("{self:?}")
     }
@@ -85,7 +85,6 @@ impl Layer {
         add_file(&mut self.0, name, 0o755, &contents)
     }
 
-    /// The end.
     pub(crate) fn finish(self) -> Result<()> {
         self.0.into_inner().map(drop).context("finishing a layer")
     }

@@ -1,7 +1,7 @@
-//! The image of a PostgreSQL whose wall clock can be stepped while it runs, for the faults `clock-forward` and `clock-back`.
+//! A PostgreSQL image whose wall clock can be stepped at run time, for the faults `clock-forward` and `clock-back`.
 //!
-//! Every pod of a machine goes by the machine's clock, and nobody steps that: here a small library, `rig/images/clock.c`,
-//! answers instead of the C library. It must never be in the images that anything else runs on.
+//! All pods share the machine's clock, which must not be stepped. So a small library, `rig/images/clock.c`, overrides
+//! the time functions of the C library. No other image may contain it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,7 +18,7 @@ pub(crate) const REFERENCE: &str = "rig.test/pg-clock:17";
 const MAJOR: u8 = 17;
 const SOURCE: &str = include_str!("../../rig/images/clock.c");
 
-/// The archive, made when it is missing: about a minute.
+/// Returns the image archive. Building a missing one takes about a minute.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(MAJOR)?;
     let (arguments, config) = (postgres.arguments(&[]), postgres.config());

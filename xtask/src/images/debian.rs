@@ -1,5 +1,5 @@
-//! PostgreSQL images from Debian suites, as stock as the well-known ones: the server with its client, a
-//! `postgres` user with number 999, the server's programs in `PATH`, and no part of ours inside.
+//! PostgreSQL images from Debian suites that resemble the official ones: server and client, a `postgres` user with UID
+//! 999, the server's programs in `PATH`, and nothing of this project.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,8 +20,8 @@ pub(crate) struct Postgres {
 
 /// The major versions that the product is tested with, oldest first.
 ///
-/// Each is of the oldest suite that has it, since a released one changes little. Debian puts a new major into `experimental`
-/// and later into `sid`, which loses the one before some time after that: then 18 needs the release that follows `trixie`.
+/// Each comes from the oldest suite that has it, since released suites change little. A new major enters `experimental`
+/// and then `sid`, which later drops the previous major. Then 18 must move to the release after `trixie`.
 pub(crate) const MAJORS: [Postgres; 4] = [
     Postgres { major: 15, suite: "bookworm", early: None },
     Postgres { major: 17, suite: "trixie", early: None },
@@ -29,7 +29,7 @@ pub(crate) const MAJORS: [Postgres; 4] = [
     Postgres { major: 19, suite: "sid", early: Some("experimental") },
 ];
 
-/// The image of a major version, for those that build upon it.
+/// The image of a major version, as a base for other images.
 pub(crate) fn of_major(major: u8) -> Result<&'static Postgres> {
     let found = MAJORS.iter().find(|postgres| postgres.major == major);
     found.with_context(|| format!("there is no image of PostgreSQL {major}"))
@@ -50,7 +50,7 @@ const LEFT_OUT: [&str; 6] = [
     "/usr/share/bug/*",
 ];
 
-/// The user that the well-known images have. It is there before the packages would make one of another number.
+/// The user of the official images. It is added first, because the packages would create it with another UID.
 const USER: [(&str, &str); 3] = [
     ("passwd", "postgres:x:999:999::/var/lib/postgresql:/bin/bash"),
     ("group", "postgres:x:999:"),
@@ -58,17 +58,15 @@ const USER: [(&str, &str); 3] = [
 ];
 
 impl Postgres {
-    /// The major version.
     pub(crate) fn major(&self) -> u8 {
         self.major
     }
 
-    /// Name of the image.
     pub(crate) fn reference(&self) -> String {
         reference(self.major)
     }
 
-    /// The archive, made when it is missing: about a minute.
+    /// Returns the image archive. Building a missing one takes about a minute.
     pub(crate) fn ensure(&self, cache: &Cache) -> Result<PathBuf> {
         let arguments = self.arguments(&[]);
         let config = self.config();
@@ -93,7 +91,7 @@ impl Postgres {
         )
     }
 
-    /// How the root file system is made, with more packages of the same suite in it.
+    /// The arguments of `mmdebstrap`. `more` names additional packages of the same suite.
     pub(super) fn arguments(&self, more: &[&str]) -> Vec<String> {
         let major = self.major;
         let more = more.iter().fold(String::new(), |list, package| list + "," + package);
@@ -123,7 +121,7 @@ impl Postgres {
         arguments
     }
 
-    /// What a container of it finds around it.
+    /// The environment and other container settings of the image.
     pub(super) fn config(&self) -> Config {
         let major = self.major;
         let path = format!(
@@ -141,10 +139,10 @@ impl Postgres {
     }
 }
 
-/// Options by which a major comes from another suite as long as its own lacks it.
+/// Options that fetch a major version from the suite `early` while `suite` lacks it.
 ///
-/// apt takes from `experimental` only what no other suite has. That holds for the server but not for the client's library, of
-/// which the suite has an older version that the new client refuses; so the library of this major comes first, wherever it is.
+/// apt takes a package from `experimental` only if no other suite has it. That works for the server, but `suite` has an
+/// older `libpq5`, which the new client refuses. So `libpq5` is pinned to this major version.
 fn early_packages(major: u8, suite: &str, early: &str) -> [String; 2] {
     [
         format!(

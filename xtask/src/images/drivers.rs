@@ -1,7 +1,7 @@
 //! The image with a small program for every driver that the connection Secret must work with.
 //!
-//! The programs are in `tests/drivers`, each language with its lock file. Their types are checked when the image is built. Its
-//! base is the image of our members, which has psql. Proved by `cargo xtask test e2e drivers`.
+//! The programs are in `tests/drivers`, each language with its lock file. Their types are checked when the image is
+//! built. Its base is the image of our members, which has psql. Proved by `cargo xtask test e2e drivers`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,16 +18,15 @@ use crate::{checkout, command, packages};
 pub(crate) const REFERENCE: &str = "rig.test/drivers:dev";
 /// PostgreSQL's major version, the one that our own clusters have by default.
 const MAJOR: u8 = 17;
-/// What runs the programs.
 const RUNTIMES: [&str; 3] = ["python3", "nodejs", "openjdk-21-jre-headless"];
 /// Where the programs are in the image.
 const HOME: &str = "/opt/drivers";
 
-/// The archive, made when it is missing: four minutes.
+/// Returns the image archive. Building a missing one takes four minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(MAJOR)?;
     let mut arguments = postgres.arguments(&RUNTIMES);
-    // Java's package links its pages there and fails without the directory, which the image leaves out.
+    // Java's package links its man pages there and fails without the directory, which the image leaves out.
     arguments.push("--essential-hook=mkdir -p \"$1\"/usr/share/man/man1".to_owned());
     let config = Config { entrypoint: vec![format!("{HOME}/run.sh")], ..postgres.config() };
     let source = source()?;
@@ -45,7 +44,7 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         python_and_node(&home)?;
         go(&home.join("go"))?;
         java(&home.join("java"))?;
-        // What was compiled stays: another version of one driver need not compile the others anew.
+        // Keep the target directory, so that updating one driver does not recompile the others.
         rust(&home.join("rust"), &cache.path("drivers-target"))?;
         let mut arguments = arguments.clone();
         arguments.push(format!("--customize-hook=copy-in {} /opt", home.display()));
@@ -55,11 +54,11 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     })
 }
 
-/// The programs as a tar file that is the same for the same files.
+/// Packs the sources of the programs into a reproducible tar file.
 fn source() -> Result<Vec<u8>> {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"]);
-    // What people make beside the sources when they work on them.
+    // Exclude the output of local builds.
     tar.args(["--mode=u=rwX,go=rX", "--exclude=node_modules", "--exclude=target", "--exclude=packages"]);
     let output = tar.arg("--directory").arg(checkout::root().join("tests/drivers")).arg(".").output();
     let output = output.context("starting tar")?;
@@ -67,7 +66,7 @@ fn source() -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Both at once, since the checker of Python's types is a package for Node.
+/// Installs the Python and Node drivers together, because the type checker for Python is a Node package.
 fn python_and_node(home: &Path) -> Result<()> {
     let python = home.join("python");
     let packages = python.join("packages");

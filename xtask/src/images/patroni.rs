@@ -1,9 +1,9 @@
-//! The image of Patroni, with which the benchmarks compare: the root file system that our own members run on, with Python
-//! of the same suite and with Patroni in a virtual environment.
+//! The image of Patroni, for comparison in benchmarks: the root file system of our own members, plus Python of the same
+//! suite and Patroni in a virtual environment.
 //!
-//! It decides nothing about how Patroni runs: its configuration comes with the manifests of the end-to-end program. It must
-//! never hold what is not pinned: each wheel has a version and a hash in `rig/images/patroni.txt`. Proved by
-//! `cargo xtask bench failover --peer patroni`, and by the build itself, which calls the program.
+//! Patroni's configuration comes from the manifests of the end-to-end program. Every wheel must be pinned by version
+//! and hash in `rig/images/patroni.txt`. Tested by `cargo xtask bench failover --peer patroni`, and by the build
+//! itself, which runs Patroni.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -24,7 +24,7 @@ const MAJOR: u8 = 17;
 const HOME: &str = "/opt/patroni";
 const REQUIREMENTS: &str = include_str!("../../rig/images/patroni.txt");
 
-/// The archive, made when it is missing: two minutes.
+/// Returns the image archive. Building a missing one takes two minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     let postgres = debian::of_major(MAJOR)?;
     let mut arguments = postgres.arguments(&["python3"]);
@@ -44,7 +44,7 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
             tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
         let environment = scratch.path().join("patroni");
         install(&environment)?;
-        // First, for the hooks that finish it run inside; it is no part of the key, which has what is in it.
+        // Copy the environment in before the finishing hooks use it. The key covers its content, not this path.
         let hook = format!("--customize-hook=copy-in {} /opt", environment.display());
         let at = arguments.len() - finishing().len();
         let mut arguments = arguments.clone();
@@ -55,8 +55,8 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     })
 }
 
-/// What is done inside: compiled once, as an ordinary installation is, or every start of the peer would be slower than it
-/// need be; then the program is called, so that what does not fit together is known here.
+/// Hooks that run inside the image. They compile the bytecode, as a normal installation does, so that Patroni does not
+/// start slower than usual. Then they run Patroni, so that incompatible packages fail the build.
 fn finishing() -> [String; 2] {
     [
         format!("--customize-hook=chroot \"$1\" {HOME}/bin/python3 -m compileall -q {HOME}/lib"),

@@ -1,9 +1,9 @@
 //! pgBackRest for the agent's image, with everything that it needs to run beside any image of PostgreSQL.
 //!
-//! The packages are Debian's, of the suite whose version supports every PostgreSQL that we do. apt checks their signatures. That
-//! suite keeps one version at a time, so a pinned one could soon no longer be fetched: the oldest that will do is pinned here, and
-//! the bill of materials names what was taken. Of the packages we take the program, its libraries and their loader, all patched to
-//! the directory in which the init container puts them, because an image such as Alpine's has another C library.
+//! The packages come from the Debian suite whose pgBackRest supports all our majors; apt checks their signatures. That
+//! suite keeps only one version, so we require a minimum instead of pinning one, and the bill of materials names the
+//! version used. Images such as Alpine have another C library, so we take the program, its libraries and their loader,
+//! and patch them for the directory to which the init container copies them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -29,7 +29,6 @@ const IN_IMAGE: &str = "usr/local/lib/pgbackrest";
 const LOADER: &str = "ld-linux-x86-64.so.2";
 /// The package with the certificates of public authorities.
 const AUTHORITIES: &str = "ca-certificates";
-/// The name of the program.
 const PROGRAM: &str = "pgbackrest";
 
 /// A package that something in the image comes from.
@@ -100,7 +99,7 @@ fn add(directory: &Path, name: &str, layer: &mut Layer) -> Result<()> {
     Ok(())
 }
 
-/// What is in a directory, in the same order on every machine.
+/// The entries of a directory, in the same order on every machine.
 fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
     let listing = || format!("listing {}", directory.display());
     let entries = fs::read_dir(directory).with_context(listing)?.map(|entry| Ok(entry?.path()));
@@ -114,7 +113,7 @@ fn make(cache: &Cache, root: &Path) -> Result<()> {
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");
-    // Packages are unpacked and not installed. Their files stay, because only these say what belongs to which.
+    // Packages are unpacked, not installed. Keep the `.deb` files: only they show which package a file belongs to.
     extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
     extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);
@@ -140,7 +139,7 @@ fn make(cache: &Cache, root: &Path) -> Result<()> {
         fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
         copy(&suite.join("usr/share/doc").join(&package.name).join("copyright"), &texts.join("copyright"))?;
     }
-    // Those texts refer to these.
+    // The copyright files refer to the common licences.
     let licenses = root.join("licenses");
     fs::create_dir_all(&licenses).with_context(|| format!("creating {}", licenses.display()))?;
     for license in entries(&suite.join("usr/share/common-licenses"))? {
@@ -150,7 +149,7 @@ fn make(cache: &Cache, root: &Path) -> Result<()> {
     fs::write(root.join("packages.json"), list).context("writing a list of packages")
 }
 
-/// Follows links.
+/// Copies a file, following symbolic links.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
 }

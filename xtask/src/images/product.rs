@@ -18,7 +18,6 @@ const USER: u32 = 65532;
 
 /// One image made of programs of this workspace.
 pub(crate) struct Product {
-    /// Its name.
     pub(crate) reference: &'static str,
     file: &'static str,
     /// Programs, each of the package of the same name.
@@ -46,16 +45,16 @@ pub(crate) const PRODUCTS: [Product; 2] = [
     },
 ];
 
-/// Builds the programs and packs the images; what has not changed is found again.
+/// Builds the programs and packs the images. Unchanged images come from the cache.
 pub(crate) fn ensure(cache: &Cache, profile: &str, products: &[&Product]) -> Result<Vec<PathBuf>> {
     let directory = programs(profile, &[])?;
     products.iter().map(|product| product.pack(cache, &directory)).collect()
 }
 
-/// Builds all programs of the products, and these, and returns the directory they are in.
+/// Builds all programs of the products and those in `more`, and returns their directory.
 pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    // All of them, whichever are wanted: for fewer packages cargo would choose other features of what they share
-    // and compile that anew, now and the next time back again.
+    // Always build all programs: for a subset, cargo would choose other features of shared dependencies and recompile
+    // them at each switch.
     let programs = all();
     let directory = build(profile, &programs)?;
     for program in programs {
@@ -67,7 +66,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
             path.display()
         );
     }
-    // Not in one build with the products, which would get the features that only tests and benchmarks ask for.
+    // Build `more` separately, or the products would get features that only tests and benchmarks enable.
     if more.is_empty() { Ok(directory) } else { build(profile, more) }
 }
 
@@ -91,7 +90,7 @@ impl Product {
         let pgbackrest = self.backs_up.then(|| pgbackrest::ensure(cache)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::Bundle::packages).unwrap_or_default();
         let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all())?, packages)?;
-        // It holds the hashes of the programs and packages.
+        // The bill of materials contains the hashes of the programs and packages.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
@@ -120,7 +119,7 @@ impl Product {
     }
 }
 
-/// Makes a build one for [`TARGET`], whose standard library and C compiler are installed when they are missing.
+/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if they are missing.
 pub(super) fn make_static(build: &mut Command) -> Result<()> {
     packages::install(&["musl-tools"])?;
     let targets =
@@ -158,8 +157,8 @@ fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Whether a simulator's build of the protocol is in this program. Cargo gives a shared dependency the features that any
-/// package of one build asks for, so only the program itself shows it.
+/// Whether the program contains the simulator's switches for protocol rules. Cargo unifies features across the packages
+/// of a build, so only the binary shows this reliably.
 fn has_switches(program: &[u8]) -> bool {
     let mark = ha::rules::MARK.as_bytes();
     program.windows(mark.len()).any(|window| window == mark)

@@ -1,8 +1,8 @@
 //! The bill of materials of an image of our programs: what they were compiled from, as CycloneDX in JSON.
 //!
-//! `cargo tree` chooses crates and their features as a build of the same programs does, without whatever runs only on the
-//! machine that builds: macros, build scripts, tests. Cargo.lock adds the checksums. The same programs give the same text,
-//! which is why it bears no date.
+//! `cargo tree` chooses crates and their features as a build of the same programs does, without whatever runs only on
+//! the machine that builds: macros, build scripts, tests. Cargo.lock adds the checksums. The same programs give the
+//! same text, which is why it bears no date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::pgbackrest::Package;
 use super::product::TARGET;
 use crate::{checkout, command};
 
-/// How the name of such a file ends, by which scanners of images find it.
+/// The suffix by which image scanners find a bill of materials.
 pub(super) const SUFFIX: &str = ".cdx.json";
 /// The version of CycloneDX.
 const SPECIFICATION: &str = "1.6";
@@ -62,7 +62,7 @@ pub(super) fn document(image: &str, programs: &[Program<'_>], all: &[&str]) -> R
             "bom-ref": reference(package, &checksums), "name": name, "version": version,
         });
         if let Some(license) = tree.licenses.get(package).filter(|license| !license.is_empty()) {
-            // The older way to write a choice, which is no valid expression.
+            // `/` is an older notation for `OR`, and is not valid in an SPDX expression.
             component["licenses"] = json!([{"expression": license.replace('/', " OR ")}]);
         }
         if let Some(sha256) = program.map(|program| &program.sha256).or_else(|| checksums.get(package)) {
@@ -92,7 +92,7 @@ pub(super) fn document(image: &str, programs: &[Program<'_>], all: &[&str]) -> R
     Ok(document.to_string())
 }
 
-/// The same document with packages of Debian, which the image has as they come, beside what our programs are made of.
+/// Adds the image's Debian packages to the document.
 pub(super) fn with_packages(document: &str, packages: &[Package]) -> Result<String> {
     let mut document: Value = serde_json::from_str(document).context("reading a bill of materials")?;
     for package in packages {
@@ -190,8 +190,8 @@ mod tests {
         components.iter().map(|component| component["name"].as_str().unwrap()).collect()
     }
 
-    /// What CycloneDX asks of the parts that a document has. No crate checks it here: one that does would turn on features of
-    /// others, and all of the workspace would be compiled once more for it.
+    /// Checks the rules of CycloneDX directly. A validator crate would enable features of shared dependencies, and so
+    /// cause another build of the entire workspace.
     #[test]
     fn a_document_is_valid() {
         let programs = ["matriarch-agent", "matriarch-operator"];

@@ -1,9 +1,8 @@
-//! containerd's own files with all base images unpacked in them, made once and given to every node as links:
-//! importing gigabytes on every node at every start would be most of the start.
+//! A containerd state directory with all base images unpacked. It is built once and linked into every node, because
+//! importing gigabytes on each node would take most of the rig's start time.
 //!
-//! Linking is safe for blobs (hard links) and for layers (symbolic ones, a layer each), which containerd and the
-//! kernel only ever read, and which a node forgets by removing its link. Databases are written in place and are
-//! therefore copied.
+//! Blobs get hard links and layers get symbolic links. That is safe because containerd and the kernel only read them,
+//! and a node deletes only its own link. Databases are written in place, so they are copied.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -25,7 +24,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 pub(crate) fn ensure(cache: &Cache, programs: &Programs, archives: &[PathBuf]) -> Result<PathBuf> {
     let mut key = Key::new("template 1").with(programs.containerd.to_string_lossy().as_bytes());
     for archive in archives {
-        // Its name holds the hash of what it was made from.
+        // The archive's name contains the hash of its inputs.
         key = key.with(archive.to_string_lossy().as_bytes());
     }
     cache.ensure("template", "containerd", &key, "", |directory| {
@@ -97,7 +96,7 @@ impl Server {
         );
         fs::write(&config, text).context("writing containerd's configuration")?;
         let log = fs::File::create(scratch.path().join("log")).context("making a log")?;
-        // A mount namespace of its own takes every mount along when it ends.
+        // In a separate mount namespace, all of containerd's mounts disappear when it exits.
         let child = command::command("unshare", ["--mount", "--kill-child=KILL", "--fork", "--"])
             .arg(programs.containerd.join("containerd"))
             .arg("--config")
@@ -120,7 +119,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Ends it in order, so that its databases are whole.
+    /// Stops containerd cleanly, so that its databases are consistent.
     fn stop(mut self) -> Result<()> {
         let children = format!("/proc/{0}/task/{0}/children", self.child.id());
         let children = fs::read_to_string(children).unwrap_or_default();

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::{command, packages};
 
-/// Python of the suite that the images with Python are made from: wheels are for one version.
+/// The version of Python in the images' Debian suite. Wheels must match it.
 pub(super) const PYTHON: &str = "3.13";
 
 /// Puts the wheels of a list, which has a version and a hash for each, into a directory.

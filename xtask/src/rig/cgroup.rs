@@ -12,9 +12,9 @@ use super::process::Identity;
 
 /// Where the control groups of this machine are mounted.
 enum Mounted {
-    /// One tree per controller, and perhaps a new one beside them that has none.
+    /// cgroup v1: one tree per controller, and possibly a v2 tree without controllers.
     Many(Vec<PathBuf>, Option<PathBuf>),
-    /// One tree for all.
+    /// cgroup v2: one tree for all controllers.
     One(PathBuf),
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn create(name: &str) -> Result<()> {
     for tree in trees() {
         let group = tree.join(name);
         fs::create_dir_all(&group).with_context(|| format!("creating {}", group.display()))?;
-        // A new group of the cpuset controller takes no process before it has processors and memory.
+        // A new cpuset group accepts no process until it has CPUs and memory nodes.
         for file in ["cpuset.cpus", "cpuset.mems"] {
             if let Ok(all) = fs::read(tree.join(file))
                 && tree.ends_with("cpuset")
@@ -69,7 +69,7 @@ pub(crate) fn create(name: &str) -> Result<()> {
     if let Mounted::One(tree) = mounted() {
         let available = fs::read_to_string(tree.join("cgroup.controllers")).unwrap_or_default();
         for controller in available.split_whitespace() {
-            // Where the machine's own manager keeps one for itself, pods do without it.
+            // If the host does not delegate a controller, pods run without it.
             let _ = fs::write(tree.join("cgroup.subtree_control"), format!("+{controller}"));
         }
     }
@@ -82,7 +82,7 @@ pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
         let path = tree.join(name).join("cgroup.procs");
         match fs::write(&path, pid.to_string()) {
             Ok(()) => {}
-            // It ended meanwhile; whoever waits for it says so better.
+            // The process has exited. The code that waits for it reports a better error.
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) => {}
             Err(error) => return Err(error).with_context(|| format!("writing {}", path.display())),
         }
@@ -121,8 +121,7 @@ pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
     fs::write(&path, word).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Lets everything in our control groups run, wherever it was stopped: on the old trees a frozen process does
-/// not even die.
+/// Thaws all our control groups of this name, because in cgroup v1 a frozen process cannot even be killed.
 pub(crate) fn thaw_all(name: &str) {
     for root in roots(name) {
         walk(&root, &mut |group| {

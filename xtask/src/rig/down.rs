@@ -1,6 +1,5 @@
-//! Removes the rig, whatever is left of it: processes by recorded identity and by membership in our control
-//! groups and network namespaces, then the groups, the namespaces, mounts and files. It never asks a process
-//! for its name.
+//! Removes all remains of the rig: first its processes, then control groups, namespaces, mounts and files. Processes
+//! are found by recorded identity, control group or network namespace, never by name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,10 +20,10 @@ use crate::cache::remove;
 
 /// How long killed processes and the kernel's own clean-up may take.
 const LIMIT: Duration = Duration::from_secs(30);
-/// How long to wait for somebody else who starts or ends the rig.
+/// How long to wait for another command that starts or stops the rig.
 const TURN: Duration = Duration::from_secs(3600);
 
-/// Whoever starts or ends the rig holds this.
+/// Takes the lock that a command holds while it starts or stops the rig.
 pub(crate) fn lock(layout: &Layout) -> Result<File> {
     let path = layout.lock();
     if let Some(parent) = path.parent() {
@@ -56,7 +55,7 @@ pub(crate) fn run(layout: &Layout) -> Result<()> {
 pub(crate) fn clear(layout: &Layout) -> Result<()> {
     let started = Instant::now();
     loop {
-        // Each round looks again: a process may have started another before it was killed.
+        // List the processes again in each round: one may have forked before it was killed.
         let processes = ours(layout);
         cgroup::thaw_all(&cgroup_prefix());
         for process in &processes {
@@ -86,15 +85,15 @@ pub(crate) fn clear(layout: &Layout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // The mount point that nodes needed; it goes only when it is empty. The nodes of another rig have mounts on it in
-    // namespaces of their own, which the kernel would take off together with the directory.
+    // Remove the nodes' mount point if it is empty and no other rig runs. Removing it would detach the mounts that
+    // another rig's nodes have on it in their own namespaces.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }
     Ok(())
 }
 
-/// The logs of a rig that is gone stay until the next one goes.
+/// Keeps the logs in `last-log` until the next rig is removed.
 fn keep_logs(layout: &Layout) {
     let (now, last) = (layout.path("log"), layout.home().join("last-log"));
     if now.exists() && remove(&last).is_ok() {

@@ -14,17 +14,17 @@ use serde::{Deserialize, Serialize};
 use super::cgroup;
 use super::layout::{Layout, host_cgroup, instance, write};
 
-/// One process, for ever: the kernel gives no second one the same number and start.
+/// Identifies one process: no other process has the same PID and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// Number in the first PID namespace.
+    /// The PID in the root PID namespace.
     pub(crate) pid: i32,
     /// Clock ticks after boot.
     start: u64,
 }
 
 impl Identity {
-    /// The process that has this number now; none when it has ended, even if nobody has fetched its status.
+    /// The process that has this PID now; `None` if it has exited, even if it is still a zombie.
     pub(crate) fn of(pid: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name in parentheses may hold anything, blanks and parentheses included.
@@ -40,13 +40,13 @@ impl Identity {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Sends a signal to this process and to no other: the descriptor is taken before the identity is checked.
+    /// Sends a signal. The pidfd is opened before the identity is checked, so a reused PID is never signalled.
     pub(crate) fn signal(self, signal: Signal) {
         let Some(pid) = Pid::from_raw(self.pid) else { return };
         if let Ok(descriptor) = rustix::process::pidfd_open(pid, PidfdFlags::empty())
             && self.alive()
         {
-            // Gone in this moment is as good as gone before.
+            // Ignore errors: the process may have just exited.
             let _ = rustix::process::pidfd_send_signal(&descriptor, signal);
         }
     }
@@ -58,7 +58,7 @@ impl Identity {
     }
 }
 
-/// All processes inside a network namespace, told by its inode.
+/// All processes in the network namespace with this inode.
 pub(crate) fn in_netns(inode: u64) -> Vec<Identity> {
     let own = std::process::id();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
@@ -76,7 +76,7 @@ pub(crate) fn in_netns(inode: u64) -> Vec<Identity> {
 pub(crate) struct Service<'a> {
     /// What it is called in logs and commands.
     pub(crate) name: &'a str,
-    /// The network namespace it runs in; the ordinary one when there is none.
+    /// The network namespace to run in; `None` for that of the host.
     pub(crate) netns: Option<&'a str>,
     /// Program and arguments.
     pub(crate) command: Vec<String>,
@@ -95,7 +95,7 @@ impl Service<'_> {
             .append(true)
             .open(&path)
             .with_context(|| format!("opening {}", path.display()))?;
-        // setsid and nsenter both become the next program, so the number stays the same.
+        // `setsid` and `nsenter` both exec the next program, so the PID stays the same.
         let mut command = Command::new("setsid");
         if let Some(netns) = self.netns {
             command.args(["nsenter", &format!("--net=/run/netns/{netns}"), "--"]);

@@ -1,5 +1,5 @@
-//! Carries connections from 127.0.0.1 in the ordinary network to the API server inside the rig's. It copies
-//! bytes and looks at none of them, so everything that `kubectl` does works through it.
+//! Relays connections from 127.0.0.1 on the host to the API server in the rig's network. It copies bytes without
+//! parsing them, so every feature of `kubectl` works through it.
 
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,15 +11,15 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, RELAY_PORT, USUAL, control_netns, instance};
 use super::net;
 
-/// The kernel accepts in the place of a stopped server, so only a missing one ever takes this long.
+/// The kernel accepts connections even for a suspended server, so only an unreachable one takes this long.
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// Accepts and carries until it is killed.
+/// Accepts and relays connections until the process is killed.
 pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("listening on port {port}"))?;
     loop {
-        // Out of descriptors passes; there is nobody to tell but the log.
+        // Errors such as a lack of file descriptors are temporary, so they are only logged.
         match listener.accept() {
             Ok((near, _)) => {
                 thread::spawn(move || {
@@ -36,7 +36,7 @@ pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
     }
 }
 
-/// A port for the relay: always the same one, unless it is taken. Rigs of other names leave it to the usual one.
+/// Chooses the relay's port: the fixed one for the default rig if it is free, otherwise any free port.
 pub(crate) fn choose_port() -> Result<u16> {
     let wanted = if instance() == USUAL { RELAY_PORT } else { 0 };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
@@ -48,7 +48,7 @@ pub(crate) fn choose_port() -> Result<u16> {
 fn carry(near: &TcpStream) -> Result<()> {
     let server: SocketAddr =
         format!("{CONTROL_ADDRESS}:{API_PORT}").parse().context("the API server's address")?;
-    // Only the making of the socket must happen inside; afterwards any thread may use it.
+    // Only creating the socket needs the rig's namespace; afterwards any thread may use it.
     let far = net::within(&control_netns(), || {
         TcpStream::connect_timeout(&server, CONNECT).context("reaching the API server")
     })?;
@@ -61,7 +61,7 @@ fn carry(near: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// One direction, until its sender is done or its receiver gone.
+/// Copies one direction until the sender is done or the receiver is gone.
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     if io::copy(&mut from, &mut to).is_ok() {
         let _ = to.shutdown(Shutdown::Write);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::checkout;
 
-/// `rig` with this action on the rig of this name, or on the usual one.
+/// The command `rig <action>` for the named rig, or for the default one.
 fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
     let mut command = checkout::xtask(["rig", action])?;
     if let Some(name) = name {
@@ -18,16 +18,16 @@ fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
 
 /// A rig that this command started and must not leave behind.
 ///
-/// A caretaker process takes it down should this one be interrupted or killed: nobody else could then.
+/// A caretaker process takes the rig down if this process is interrupted or killed.
 pub(crate) struct StartedRig {
     caretaker: Child,
-    /// Which one, unless it is the usual one.
+    /// `None` for the default rig.
     name: Option<&'static str>,
 }
 
 impl StartedRig {
-    /// Starts the rig of this name, or the usual one, unless it runs already: then it is not ours to take down and nothing
-    /// is returned.
+    /// Starts the named rig, or the default one. Returns `None` if it runs already, because this command must not take
+    /// it down then.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
         let running = rig(name, "status")?
             .stdout(Stdio::null())
@@ -61,14 +61,14 @@ impl StartedRig {
         anyhow::bail!("the rig did not start")
     }
 
-    /// Leaves it running after all.
+    /// Leaves the rig running when this command ends.
     pub(crate) fn keep(mut self) {
         self.dismiss();
         std::mem::forget(self);
     }
 
     fn dismiss(&mut self) {
-        // The group, for the shell has a child of its own.
+        // Kill the process group, because the shell has a child.
         if let Ok(pid) = i32::try_from(self.caretaker.id())
             && let Some(group) = rustix::process::Pid::from_raw(pid)
         {

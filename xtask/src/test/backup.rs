@@ -9,7 +9,7 @@ use crate::servers::{PGBACKREST, S3_SERVER, Servers};
 use crate::workspace::TestProgram;
 use crate::{golang, images};
 
-/// The command that runs those with one of these names in theirs, or all.
+/// The command that runs the tests whose names contain one of `names`, or all tests if it is empty.
 pub(super) fn command(program: &TestProgram, servers: &Servers, names: &[&str]) -> Result<Command> {
     let cache = Cache::open()?;
     let mut tests = program.beside(servers)?;

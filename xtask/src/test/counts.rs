@@ -10,7 +10,6 @@ use anyhow::{Context, Result};
 pub(crate) struct Counts {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
-    /// Left out.
     pub(crate) skipped: u64,
     /// The first lines of each failure. They are printed again at the end of the run, where they are easier to find.
     pub(crate) failures: Vec<String>,
@@ -107,8 +106,8 @@ fn summary(line: &str) -> Option<Counts> {
     Some(counts)
 }
 
-/// When a failure begins with this line: how many lines after it belong to it. Knows the output of libtest, of panics,
-/// of scenarios and of the agent tests.
+/// If this line begins a failure, returns how many more lines belong to it. Recognises the output of libtest, panics,
+/// scenarios and the agent tests.
 fn lines_of_failure(line: &str) -> Option<usize> {
     if line.starts_with("test ") && line.ends_with(" FAILED") {
         Some(0)

@@ -1,7 +1,7 @@
 //! What this workspace may depend on: `cargo deny` with the rules of `deny.toml`.
 //!
-//! Licences, sources and bans are judged by Cargo.lock alone. Known vulnerabilities are in a repository on GitHub, which
-//! not every machine reaches: where it cannot be fetched, one line says so, and nothing fails.
+//! Licences, sources and bans are judged by Cargo.lock alone. Known vulnerabilities are in a repository on GitHub,
+//! which not every machine reaches: where it cannot be fetched, one line says so, and nothing fails.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cache::{Cache, Key};
 use crate::{checkout, command};
 
-/// The version that is installed where there is none.
+/// The version of `cargo-deny` to install if it is missing.
 const VERSION: &str = "0.19.0";
 /// How long fetching the advisories may take, in seconds.
 const PATIENCE: &str = "120";
@@ -31,7 +31,7 @@ pub(crate) fn rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>)> {
     ]
 }
 
-/// The program for one tree.
+/// Runs `cargo-deny` on one tree.
 struct Deny {
     program: PathBuf,
     tree: PathBuf,
@@ -75,9 +75,9 @@ impl Deny {
     }
 }
 
-/// The program on this machine's PATH, else one of our own cache.
+/// Finds `cargo-deny` in `PATH`, or else installs it into the cache.
 fn program() -> Result<PathBuf> {
-    // Tests ask for it at the same time.
+    // Tests call this concurrently.
     static INSTALL: Mutex<()> = Mutex::new(());
     if command::output(&mut command::command("cargo-deny", ["--version"])).is_ok() {
         return Ok("cargo-deny".into());
@@ -88,8 +88,8 @@ fn program() -> Result<PathBuf> {
     Ok(installed.join("bin/cargo-deny"))
 }
 
-/// Installs it into a directory: as it is built at conda-forge, in seconds, where micromamba is there to fetch it, else
-/// from its source, in minutes.
+/// Installs `cargo-deny` into a directory: from conda-forge if micromamba is available, which takes seconds, or else
+/// from source, which takes minutes.
 fn install(directory: &Path) -> Result<()> {
     if command::output(&mut command::command("micromamba", ["--version"])).is_ok() {
         let mut install =
@@ -105,7 +105,7 @@ fn install(directory: &Path) -> Result<()> {
     command::run("build cargo-deny", install)
 }
 
-/// A line for each error in a report, which has a JSON object a line: the crate, what is wrong, and by what.
+/// Turns each error of a JSON-lines report into one line with the crate, the message and details.
 fn findings(report: &str) -> Vec<String> {
     report.lines().filter_map(|line| finding(&serde_json::from_str(line).ok()?)).collect()
 }
@@ -138,8 +138,8 @@ mod tests {
 
     use super::*;
 
-    /// A package that depends on a crate of crates.io, rules for it, and an advisory about that crate in a database that git
-    /// finds in place of the one on GitHub.
+    /// A package that depends on a crate of crates.io, rules for it, and an advisory about that crate in a database
+    /// that git finds in place of the one on GitHub.
     struct World {
         directory: tempfile::TempDir,
         deny: Deny,
@@ -186,8 +186,8 @@ mod tests {
             ),
         );
         let real = program().unwrap().display().to_string();
-        // Another program writes it: a script that this one has open cannot be started, nor while a child that some other
-        // test has just forked still holds the same file.
+        // Let `install` write the script. If this process opened it for writing, a child that another test forks could
+        // inherit the descriptor, and running the script would fail with `ETXTBSY`.
         let program = directory.path().join("deny");
         let mut install = command::command("install", ["--mode=755", "/dev/stdin"]);
         let script = format!("#!/bin/sh\nGIT_CONFIG_GLOBAL={root}/git exec {real} \"$@\"\n");

@@ -1,4 +1,4 @@
-//! What the leader reports of archive and backups.
+//! The leader's report on the WAL archive and the backups.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::{FailedBackup, RunningBackup, StoredBackup};
 
-/// What has become of archive and backups.
+/// The state of the WAL archive and of the backups.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// The directory of this cluster in its repositories, which `bootstrap.restore.clusterUid` of another cluster asks for.
+    /// This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid` to this.
     #[schemars(length(max = 63))]
     pub cluster_uid: String,
     /// The repositories that the cluster writes to.
@@ -46,27 +46,27 @@ pub struct RepositoryStatus {
     /// The earliest time that can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_from: Option<Time>,
-    /// The latest time that can be restored, brought up to date every five minutes. There is nothing to restore after it while
-    /// nobody writes.
+    /// The latest time that can be restored, updated every five minutes. While no client writes, there is nothing to
+    /// restore after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Time>,
-    /// The backups in the repository, oldest first, and only the last ones of very many. Missing until the leader has read them.
+    /// The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     pub backups: Option<Vec<StoredBackup>>,
     /// The backup that is being made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<RunningBackup>,
-    /// Backups that PostgresBackups asked for in vain.
+    /// Backups that PostgresBackups requested and that failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub failed: Vec<FailedBackup>,
 }
 
 impl RepositoryStatus {
-    /// Backups that the schema has room for.
+    /// The maximum number of backups that are reported.
     pub const MOST: usize = 200;
-    /// Failed requests that the schema has room for.
+    /// The maximum number of failed requests in the schema.
     pub const MOST_FAILED: usize = 32;
 }
 
@@ -104,6 +104,6 @@ pub enum GapCause {
     Dropped,
     /// The leader no longer had it when it began to archive.
     Unavailable,
-    /// The archive has another file of its name.
+    /// The archive has a different file of the same name.
     Differs,
 }

@@ -14,8 +14,8 @@ pub struct Bootstrap {
     #[serde(default)]
     pub init: Init,
 
-    /// The data of another cluster, from its backups. Takes precedence over `init`, which then says only for which role and
-    /// database the Secret `<cluster>-app` is.
+    /// Restores the data of another cluster from its backups. Takes precedence over `init`, which then only names the
+    /// role and the database of the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 }
@@ -54,19 +54,19 @@ pub struct Init {
     #[schemars(length(min = 1, max = 64), regex(pattern = r"^[A-Za-z0-9_.@-]+$"))]
     pub locale: String,
 
-    /// Whose rules sort text: those of the image's C library (`libc`, the default), of ICU, or PostgreSQL's own (`builtin`, from
-    /// version 17).
+    /// The provider of collations: the image's C library (`libc`, the default), ICU (`icu`), or PostgreSQL itself
+    /// (`builtin`, from version 17).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale_provider: Option<LocaleProvider>,
 
-    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15; later
-    /// ones follow `locale` by default.
+    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15;
+    /// later ones follow `locale` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_@=;-]+$"))]
     pub icu_locale: Option<String>,
 
-    /// Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By default
-    /// that of `locale`.
+    /// Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By
+    /// default that of `locale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = r"^[A-Za-z0-9_.-]+$"))]
     pub builtin_locale: Option<String>,
@@ -75,15 +75,15 @@ pub struct Init {
     #[serde(default = "default_checksums")]
     pub data_checksums: bool,
 
-    /// Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has copied the
-    /// last file and its standbys have fetched it, which takes longer with large files. Small files are more numerous.
+    /// Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has
+    /// copied the last file and its standbys have fetched it. Large files slow that down; small ones are more numerous.
     #[serde(default = "default_wal_segment")]
     #[x_kube(validation = Rule::new("self in ['1Mi', '2Mi', '4Mi', '8Mi', '16Mi', '32Mi']")
         .message("bootstrap.init.walSegmentSize: a power of two from 1Mi to 32Mi; write for example 16Mi"))]
     pub wal_segment_size: Size,
 
-    /// SQL that runs once, as superuser in the application's database, before any client gets in: file by file in this order.
-    /// If a statement fails, the cluster is not made: correct the file, and it begins anew.
+    /// SQL files that run once, in this order, as superuser in the application's database, before clients can connect.
+    /// If a statement fails, the cluster is not created; correct the file, and the bootstrap starts again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub sql: Vec<SqlFile>,
@@ -97,11 +97,11 @@ pub struct Init {
         .message("bootstrap.init.sql: each file needs either configMap or secret; write for example configMap: {name: pg-init, key: schema.sql}")
 )]
 pub struct SqlFile {
-    /// It is in a ConfigMap.
+    /// Reads the file from a ConfigMap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_map: Option<ObjectKey>,
 
-    /// It is in a Secret, since it holds passwords, for example.
+    /// Reads the file from a Secret, for example because it contains passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<ObjectKey>,
 }
@@ -119,7 +119,7 @@ pub struct ObjectKey {
     pub key: String,
 }
 
-/// Whose rules sort text.
+/// The provider of collations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum LocaleProvider {

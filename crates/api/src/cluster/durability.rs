@@ -15,8 +15,8 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: no acknowledged write is lost in a failover. `async`: some may be, at most `maxLag` of what was
-    /// known to be written, and what a primary that was cut off acknowledged after that.
+    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that was known
+    /// to be written, plus any writes that an isolated primary acknowledged after that.
     #[serde(default)]
     pub mode: DurabilityMode,
 
@@ -50,7 +50,7 @@ fn default_acks() -> i32 {
     1
 }
 
-/// One segment of WAL.
+/// One WAL segment of PostgreSQL's default size.
 fn default_max_lag() -> Size {
     Size::from_mebibytes(16)
 }
@@ -70,7 +70,7 @@ pub enum DurabilityMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {
-    /// The primary goes on with those that are left; the missing cannot be elected until they are back.
+    /// The primary continues with the remaining standbys. Missing ones cannot be elected until they are back.
     #[default]
     Continue,
     /// Writes wait.
@@ -106,9 +106,9 @@ pub struct Failover {
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]
     pub shrink_after: Duration,
 
-    /// How long a member's pod may find no node before its volume is given up and it is cloned on another node; never when
-    /// left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for this. Nothing
-    /// is given up while the member's copy may be needed.
+    /// How long a member's pod may find no node before its volume is given up and it is cloned on another node; never
+    /// when left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for
+    /// this. Nothing is given up while the member's copy may be needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_between("1m", "720h"))
         .message("failover.replaceAfter: write a duration from 1m to 720h, such as 30m; leave it out for never"))]

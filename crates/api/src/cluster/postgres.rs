@@ -27,15 +27,15 @@ pub struct Postgres {
     pub shared_preload_libraries: Vec<String>,
 
     /// Lines of `pg_hba.conf`. They come after those that the operator needs and before the default, which lets
-    /// everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the Unix
-    /// socket is the agent's, and none that reads another file (`@file`). An option can take its value from a Secret, such as
-    /// `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+    /// everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the
+    /// Unix socket is the agent's, and none that reads another file (`@file`). An option can take its value from a
+    /// Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 512)))]
     #[x_kube(validation = Rule::new(HBA).message("postgres.hba: each item is one line that begins with host, hostssl, hostnossl, hostgssenc or hostnogssenc, ends without a backslash and reads no @file, such as hostssl all all 10.0.0.0/8 scram-sha-256"))]
     pub hba: Vec<String>,
 
-    /// The Secret whose keys `$(key)` stands for in options of `hba`.
+    /// The Secret with the values for `$(key)` in options of `hba`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<HbaSecret>,
 
@@ -53,9 +53,9 @@ pub struct HbaSecret {
     pub name: String,
 }
 
-/// From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too. When left
-/// out, new clusters have `local`; one that was made before this field existed keeps `network`, and the condition
-/// `SuperuserOverNetwork` says so.
+/// From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too.
+/// When left out, new clusters have `local`; one that was made before this field existed keeps `network`, and the
+/// condition `SuperuserOverNetwork` says so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SuperuserLogin {

@@ -1,4 +1,4 @@
-//! Restores that prove the backups, and what has become of them.
+//! Restore drills, which test the backups, and their status.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// Restores the newest state of the repository into a temporary cluster and checks it there. The cluster itself is left alone.
+/// Restores the repository's newest state into a temporary cluster and checks it there. This cluster is not touched.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
-    /// Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` for Sundays at 04:00, or `@weekly`.
+    /// Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
@@ -19,14 +19,14 @@ pub struct RestoreDrill {
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// SQL that must hold in the restored database, such as `select count(*) > 0 from orders`. `bootstrap.restore.checks` says how it
-    /// is run.
+    /// SQL that must hold in the restored database, such as `select count(*) > 0 from orders`.
+    /// `bootstrap.restore.checks` says how it is run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub sql: Vec<String>,
 }
 
-/// What has become of restore drills.
+/// The state of restore drills.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrillStatus {
@@ -44,18 +44,18 @@ pub struct RestoreDrillStatus {
 pub struct RunningDrill {
     /// When it began.
     pub started_at: Time,
-    /// What keeps it from going on. If it lasts, the drill has failed.
+    /// Why the drill is blocked. If it stays blocked, it fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
 }
 
-/// What keeps a drill from going on.
+/// Why a drill is blocked.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Obstacle {
-    /// Since when there is one.
+    /// When the drill became blocked.
     pub since: Time,
-    /// What it is.
+    /// Description of the obstacle.
     #[schemars(length(max = 1024))]
     pub message: String,
 }
@@ -70,7 +70,7 @@ pub struct LastDrill {
     pub duration: Duration,
     /// Whether everything was restored and every check held.
     pub passed: bool,
-    /// When the last transaction committed that was restored.
+    /// Commit time of the last restored transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_until: Option<Time>,
     /// Why it has failed.
@@ -80,6 +80,6 @@ pub struct LastDrill {
 }
 
 impl RestoreDrillStatus {
-    /// Characters of a message that the schema has room for.
+    /// The maximum length of a message in the schema, in characters.
     pub const MESSAGE: usize = 1024;
 }

@@ -1,4 +1,4 @@
-//! Where members run, as whom, and with how much.
+//! Placement, user and resources of members.
 
 use std::collections::BTreeMap;
 
@@ -73,8 +73,8 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The number that PostgreSQL has on the Red Hat family and that nobody has on Debian, so that a process which the host
-/// lists is not taken for one of the host's own users.
+/// The UID of `postgres` on the Red Hat family. Debian has no user with it, so a host's process list does not attribute
+/// a member's processes to an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 
 impl Default for SecurityContext {

@@ -1,7 +1,7 @@
 //! The status of a `PostgresCluster`.
 //!
-//! Two writers share it (K19): the leading agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup` and `lastFailover`, the
-//! operator everything else. Neither applies a field of the other.
+//! Two writers share it (K19): the leading agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup`
+//! and `lastFailover`, the operator everything else. Neither applies a field of the other.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
@@ -72,7 +72,7 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
 
-    /// Where the restore ended that this cluster was made by. Written once, by the member that restored.
+    /// The end point of the restore that created this cluster. Written once, by the member that restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
 
@@ -93,8 +93,8 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 20))]
     pub system_identifier: Option<String>,
 
-    /// Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members may write the
-    /// status.
+    /// Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members
+    /// may write the status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<Pinned>,
 
@@ -105,7 +105,7 @@ pub struct PostgresClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// What the operator chose once.
+/// The defaults that the operator has chosen for this cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pinned {
@@ -188,8 +188,8 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,
-    /// Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced, the
-    /// operator waits until each member reports the digest of the published ones.
+    /// Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced,
+    /// the operator waits until each member reports the digest of the published ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub certificates: Option<String>,
@@ -200,7 +200,7 @@ pub struct MemberStatus {
     /// Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// Describes each Secret of the cluster whose password does not log in, why, and what to do. Only the leader reports it.
+    /// Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub passwords_differ: Option<String>,
@@ -298,8 +298,8 @@ pub struct LastFailover {
     /// Time from the first sign of a failure until the new primary accepted writes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<i64>,
-    /// Bytes of acknowledged WAL that were lost: none in mode `quorum`, what is known of it in `async`, and in a promotion that
-    /// was forced.
+    /// Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and after a
+    /// forced promotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<i64>,
 }

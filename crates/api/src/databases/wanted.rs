@@ -109,10 +109,10 @@ pub struct Applied {
     /// UID of the PostgresRole or PostgresDatabase.
     #[schemars(length(max = 64))]
     pub uid: String,
-    /// Digest of what it asked for then.
+    /// Digest of the request that this report is about.
     #[schemars(length(max = 64))]
     pub digest: String,
-    /// Why PostgreSQL does not have it as asked for.
+    /// Why the request could not be applied in PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub error: Option<String>,
@@ -122,8 +122,8 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Characters of an error that the schema has room for.
+    /// The maximum length of a reported error, in characters.
     pub const ERROR: usize = 500;
-    /// Roles and databases of one cluster that the schema has room for.
+    /// The maximum number of roles and databases of one cluster in the schema.
     pub const MOST: usize = 256;
 }

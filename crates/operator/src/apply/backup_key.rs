@@ -1,6 +1,6 @@
-//! Makes the Secret with the key of the backups, once.
+//! Creates the Secret with the encryption key of the backups, once.
 //!
-//! Must never write to one that exists: with another key nobody could read the backups that there are.
+//! An existing Secret must never be overwritten: with another key, the existing backups would be unreadable.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;

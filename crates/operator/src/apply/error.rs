@@ -9,10 +9,9 @@ use crate::build::certificates::CertificateError;
 pub enum ApplyError {
     #[error("cannot empty an EndpointSlice whose pod is gone")]
     StaleSlice { source: CallError },
-    /// The API server did not say whether it takes the new pod template.
+    /// The API server did not answer whether it accepts the new pod template.
     #[error("cannot check the new pod template with the API server")]
     DryRun { source: CallError },
-    /// The report of the certificates' error.
     #[error("cannot make certificates: {report}")]
     Certificates { report: String },
     #[error(

@@ -1,7 +1,7 @@
-//! Looks after objects that outlive their cluster and that the operator does not apply as a whole.
+//! Patches objects that outlive their cluster and that the operator does not apply completely.
 //!
-//! Volume claims are made by Kubernetes and the record by members, so that they get their annotations by a patch.
-//! Secrets with passwords may be older than the cluster: a user who wants a password of his own makes them first.
+//! Kubernetes creates volume claims and members write the record, so the operator adds its annotations by a patch.
+//! Secrets with passwords may be older than the cluster, because users create them first to choose a password.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
@@ -60,8 +60,8 @@ pub(super) async fn adopt_secrets(
     Ok(())
 }
 
-/// Whether a Secret that belongs to nobody has nothing but a password for this user. Any other may be that of an
-/// application, whose entries must not be overwritten.
+/// Whether a Secret has no owner and contains only a password for this user. Any other Secret may belong to an
+/// application, so its entries must not be overwritten.
 fn is_made_for(secret: &Secret, user: &str) -> bool {
     let belongs_to_nobody =
         secret.owner_references().is_empty() && !secret.labels().contains_key(labels::CLUSTER);

@@ -1,7 +1,7 @@
-//! Restore drills: a temporary cluster is made from the repository of a cluster, and deleted once it is known how that went.
+//! Restore drills: restores a cluster's backups into a temporary cluster, and deletes that once the result is known.
 //!
-//! The state of a drill is in the status of the cluster that it is for. Each step writes it before it changes anything, so that
-//! another operator goes on at any point. The members of the temporary cluster restore and check the data.
+//! The state of a drill is in the status of the original cluster. Each step writes it before changing anything, so that
+//! another operator can continue at any point. The members of the temporary cluster restore and check the data.
 
 mod plan;
 mod temporary;
@@ -26,10 +26,10 @@ use self::plan::{Next, State};
 use super::reconcile::{BackupsContext, create_object};
 use crate::dereference::choices::Choices;
 
-/// How often a running drill is looked at.
+/// How often a running drill is checked.
 const LOOK: Duration = Duration::from_secs(15);
 
-/// Takes the drill of a cluster one step further. Returns when there is something to do again; `None` for a cluster without drills.
+/// Advances the drill of a cluster by one step. Returns the time until the next step, if one is scheduled.
 pub(super) async fn continue_drill(
     context: &BackupsContext,
     cluster: &PostgresCluster,
@@ -78,8 +78,8 @@ pub(super) async fn continue_drill(
     }
 }
 
-/// Creates the temporary cluster, unless something of another one of that name is left: it would take over that data, and delete
-/// it in the end.
+/// Creates the temporary cluster, unless volumes or the Lease of a former cluster of that name exist: the drill would
+/// adopt that data and delete it in the end.
 async fn begin(context: &BackupsContext, cluster: &PostgresCluster, name: &str) -> Result<State, CallError> {
     let (calls, namespace) = (&context.calls, cluster.namespace().unwrap_or_default());
     let claims =
@@ -97,7 +97,7 @@ async fn begin(context: &BackupsContext, cluster: &PostgresCluster, name: &str) 
     };
     match create_object(calls, &temporary).await {
         Ok(_) => Ok(State::Works),
-        // The next look shows whose it is.
+        // The next reconciliation checks who owns the existing cluster.
         Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(State::Works),
         Err(error) if matches!(error.class(), ErrorClass::Denied | ErrorClass::Invalid) => {
             let error = telemetry::report(&error);
@@ -107,7 +107,7 @@ async fn begin(context: &BackupsContext, cluster: &PostgresCluster, name: &str) 
     }
 }
 
-/// Writes the state of drills, if it differs from what the cluster says.
+/// Writes the state of drills, if it differs from the cluster's status.
 async fn write(
     context: &BackupsContext,
     cluster: &PostgresCluster,
@@ -120,7 +120,7 @@ async fn write(
     context.calls.apply_status(FieldManager::DRILL_STATUS, cluster, &status).await.map(drop)
 }
 
-/// Tells people and the metrics how a drill has ended.
+/// Reports the result of a drill in an Event, the log and the metrics.
 async fn report(context: &BackupsContext, cluster: &PostgresCluster, status: &RestoreDrillStatus) {
     let Some(last) = status.last.as_ref().filter(|_| status.running.is_none()) else { return };
     context.metrics.count_restore_drill(last.passed);

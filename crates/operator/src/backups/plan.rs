@@ -1,4 +1,4 @@
-//! Decides which objects there should be and what they say, without any client.
+//! Decides which PostgresBackups should exist, and their statuses. Makes no API calls.
 
 use std::collections::BTreeSet;
 
@@ -14,22 +14,21 @@ use kube::ResourceExt as _;
 
 use crate::validate::cluster::owner_reference;
 
-/// Requests of one cluster that are passed on at a time.
+/// The maximum number of requests that the leader of a cluster gets at a time.
 const MOST_REQUESTS: usize = 32;
 
-/// Characters of a message that the schema has room for.
+/// The maximum length of a message in the schema, in characters.
 const MESSAGE: usize = 1024;
 
-/// What is to be changed.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// What the leader is asked for.
+    /// The backups that the leader should make.
     pub(super) requests: Vec<BackupRequest>,
-    /// Objects that should say something else.
+    /// Objects whose status must change, each with its new status.
     pub(super) statuses: Vec<(PostgresBackup, PostgresBackupStatus)>,
-    /// Backups that no object shows.
+    /// Objects to create for backups that have none.
     pub(super) missing: Vec<PostgresBackup>,
-    /// Objects of the operator that show a backup which is gone.
+    /// Objects that the operator created for backups that no longer exist.
     pub(super) outdated: Vec<PostgresBackup>,
 }
 
@@ -98,7 +97,7 @@ fn of_request(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // A full list has only the last backups.
+    // A list of the maximum length may lack older backups.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -174,8 +173,8 @@ fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBa
     }
 }
 
-/// The object of a backup that nobody asked for. It goes with its cluster, and tools that prune what they have not
-/// made leave alone what has an owner.
+/// Builds the object for a backup that no PostgresBackup requested. The cluster owns it, so Kubernetes deletes it with
+/// the cluster, and tools that prune unknown objects leave it alone.
 fn show(cluster: &PostgresCluster, repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBackup {
     let name = cluster.name_any();
     let spec = PostgresBackupSpec {
@@ -221,7 +220,7 @@ mod tests {
         .unwrap()
     }
 
-    /// Its UID is its name.
+    /// A PostgresBackup whose UID equals its name.
     fn object(name: &str, spec: &Value, status: &Value) -> PostgresBackup {
         let mut spec = spec.clone();
         spec["cluster"] = json!({"name": "pg"});

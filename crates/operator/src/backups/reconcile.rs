@@ -44,8 +44,8 @@ pub struct BackupsContext {
     pub(super) events: EventRecorder,
     pub(super) metrics: Metrics,
     pub(super) backoff: Backoff,
-    /// Clusters without backups and PostgresBackups, each with the generation that was looked at. Nothing is read for them until
-    /// either changes.
+    /// Clusters without backups and PostgresBackups, each with its last reconciled generation. They are skipped until
+    /// the generation changes or a PostgresBackup appears.
     idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn reconcile(
     if context.idle().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
-    // The entry comes before anything is read, because a PostgresBackup that appears meanwhile removes it again.
+    // Insert the entry before reading anything, so that a PostgresBackup that appears meanwhile removes it again.
     context.idle().insert(key.clone(), generation);
     let reconciliation = Box::pin(reconcile_backups(&context, &key.0, &key.1));
     let result = tokio::time::timeout(BOUND, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -91,7 +91,7 @@ pub async fn reconcile_backups(
     let cluster = calls.get::<PostgresCluster>(namespace, name).await?;
     let mut objects = calls.list::<PostgresBackup>(namespace, "").await?;
     objects.retain(|object| object.spec.cluster.name == name);
-    // The oldest is made first.
+    // The oldest request is served first.
     objects.sort_by_key(|object| (object.creation_timestamp(), object.uid()));
     let Some(cluster) = cluster else {
         report_missing_cluster(calls, &objects, namespace, name).await?;
@@ -106,7 +106,7 @@ pub async fn reconcile_backups(
     }
     let Plan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
-    // This comes first, because the leader forgets a failure as soon as nobody asks for that backup any more.
+    // Write statuses first, because the leader forgets a failure as soon as the request is withdrawn.
     for (object, status) in &statuses {
         write_status(calls, object, status).await?;
     }
@@ -158,7 +158,7 @@ pub(super) async fn create_object<K: Object>(calls: &Calls, object: &K) -> Resul
     bounded("create", calls.bound(), api.create(&params, object)).await
 }
 
-/// Creates the object and its status. One of that name stays as it is: it may be somebody's request.
+/// Creates the object and its status. An existing object of that name stays, because it may be a user's request.
 async fn create(calls: &Calls, object: &PostgresBackup) -> Result<(), CallError> {
     match create_object(calls, object).await {
         // The API server leaves out the status of a new object.

@@ -17,8 +17,7 @@ pub const REPORTED_AFTER: Duration = Duration::from_secs(30);
 /// Reasons of the kubelet's warnings about a pod whose containers cannot start yet.
 pub const NOT_STARTED: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
-/// What the errors of registries contain when another attempt cannot succeed: there is no such image or registry,
-/// or no right to it.
+/// Parts of registry errors that a retry cannot fix: the image or registry does not exist, or access is denied.
 const NO_SUCH_IMAGE: [&str; 9] = [
     "not found",
     "manifest unknown",
@@ -48,7 +47,7 @@ impl Obstacle {
         }
     }
 
-    /// Of a pod that Kubernetes refuses to create, with its words.
+    /// The obstacle of a pod that Kubernetes refuses to create with the message `why`.
     pub fn of_refused_pod(why: &str) -> Self {
         Self::Elsewhere(format!("Kubernetes does not create the pod: {why}; {}", advise(why)))
     }
@@ -76,8 +75,8 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     status.init_container_statuses.iter().chain(status.container_statuses.iter()).flatten()
 }
 
-/// Why a waiting container does not start. The kubelet's messages contain ports and back-off times, so that the
-/// status would be written again and again; only those that name a mistake in the spec are repeated.
+/// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the spec: other
+/// messages contain ports and back-off times, which would change the status again and again.
 fn of_container(container: &ContainerStatus) -> Option<Obstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let (name, image) = (&container.name, &container.image);
@@ -106,7 +105,7 @@ fn of_container(container: &ContainerStatus) -> Option<Obstacle> {
     })
 }
 
-/// The scheduler's words for a pod whose claim has no volume, although the storage class makes volumes at once.
+/// The scheduler's message for a pod whose claim has no volume, although the binding mode is `Immediate`.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 
 fn of_scheduling(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<Obstacle> {
@@ -135,7 +134,7 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
     Some(format!("the claim {name} has no volume: {class}; correct spec.storage"))
 }
 
-/// What a pod waits for that has a node: volumes and a network first, then the image of each container in turn.
+/// What a scheduled pod waits for: volumes and a network first, then the image of each container in turn.
 fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<Obstacle> {
     if !is_starting(pod) {
         return None;

@@ -1,7 +1,7 @@
 //! The ConfigMaps and Secrets that `spec.podTemplate` names.
 //!
-//! A template that was taken back may be good as soon as one of them has been created or corrected. So their
-//! versions are remembered with it, and when they differ, it is tried again (K12).
+//! A template that was rolled back may work once one of these objects is created or corrected. So the operator stores
+//! their versions with the template, and tries it again when they change (K12).
 
 use std::collections::BTreeSet;
 

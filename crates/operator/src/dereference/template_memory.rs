@@ -1,4 +1,4 @@
-//! The pod templates that the operator remembers in a ConfigMap, so that it can take a bad roll-out back (K12).
+//! The pod templates that the operator stores in a ConfigMap, so that it can roll back a bad one (K12).
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// Part of the reasons for which earlier versions of the operator took a template back although its pod only
-/// waited for a node.
+/// Identifies a rollback that an older operator made although the pod only waited for a node. Such a rollback is
+/// ignored.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,12 +20,12 @@ pub struct TemplateMemory {
     pub given_up: Option<GivenUpTemplate>,
 }
 
-/// A template that was taken back.
+/// A template that was rolled back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenUpTemplate {
     pub hash: String,
     pub why: String,
-    /// Which versions the objects had that it names. `None` when an earlier version of the operator took it back.
+    /// The versions of the objects that the template names. `None` if an older operator rolled it back.
     pub references: Option<String>,
 }
 

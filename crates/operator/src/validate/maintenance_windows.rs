@@ -25,7 +25,7 @@ pub struct Window {
     days: [bool; 7],
     /// Minutes after midnight.
     begin: u16,
-    /// Minutes after midnight, of the next day when that is not after the beginning.
+    /// Minutes after midnight. If this is not after `begin`, the window ends on the next day.
     end: u16,
     zone: TimeZone,
 }
@@ -132,7 +132,7 @@ impl Window {
                 return None;
             }
             let last = if self.end <= self.begin || self.end == DAY { date.tomorrow().ok()? } else { date };
-            // A change of clocks may leave nothing of it.
+            // A change to daylight saving time may skip the entire window.
             Some((at(date, self.begin)?, at(last, self.end)?)).filter(|(opens, closes)| opens < closes)
         })
     }

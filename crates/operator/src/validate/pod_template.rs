@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::refusal::Refusal;
 use crate::host_access::host_access;
 
-/// The user's template, typed. `allow_host_access`: it may reach the node.
+/// Parses and checks the user's template. With `allow_host_access`, the template may reach the node.
 pub(super) fn check(
     spec: &PostgresClusterSpec,
     allow_host_access: bool,

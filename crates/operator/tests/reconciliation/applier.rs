@@ -14,7 +14,7 @@ use kubernetes::{Calls, ErrorClass};
 use operator::{apply::Applier, build::secrets};
 use serde_json::{Value, json};
 
-/// One Secret, refused to whoever writes it on another version; the versions that were asked for.
+/// A fake API server with one Secret, which refuses writes to another version. Also returns the versions of all writes.
 fn api_server(there: &Secret) -> (Calls, Arc<Mutex<Vec<Value>>>) {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let (log, there) = (asked.clone(), serde_json::to_value(there).unwrap());
@@ -56,7 +56,7 @@ async fn a_password_that_was_changed_since_it_was_read_is_not_put_back() {
     let error = applier.apply(&cluster, &secrets::app(&cluster, Some(&read), "CA")).await.unwrap_err();
     assert_eq!(error.call().unwrap().class(), ErrorClass::Conflict, "it looks again");
 
-    // L2: read anew, written once.
+    // With the current version, three applies cause one write (L2).
     for _ in 0..3 {
         applier.apply(&cluster, &secrets::app(&cluster, Some(&changed), "CA")).await.unwrap();
     }

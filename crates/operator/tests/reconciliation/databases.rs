@@ -45,7 +45,7 @@ impl Server {
             return state.0.remove(&key);
         }
         let mut object = state.0.get(&key).cloned().unwrap_or_else(|| json!({"metadata": {"uid": key}}));
-        // Each writer here owns whole maps, but for a merge patch of the settings.
+        // Each writer here replaces entire maps, except for the merge patch of the settings.
         for (field, value) in sent.as_object().unwrap() {
             match (field.as_str(), value) {
                 ("metadata", Value::Object(metadata)) => {
@@ -87,7 +87,7 @@ impl Server {
         DatabasesContext::new(calls, "registry.test/matriarch:1".to_owned())
     }
 
-    /// As a user writes it.
+    /// Stores an object as a user would.
     fn put(&self, key: &str, mut object: Value) {
         let (plural, name) = key.split_once('/').unwrap();
         object["metadata"]["name"] = name.into();
@@ -127,7 +127,7 @@ impl Server {
         (ready["reason"].as_str().unwrap().to_owned(), ready["message"].as_str().unwrap().to_owned())
     }
 
-    /// The leader reports the same of everything that is wanted.
+    /// Simulates a leader that reports `more` for every wanted role and database.
     fn report(&self, more: &Value) {
         let wanted = self.wanted();
         let marks = wanted.roles.iter().map(|role| &role.mark);
@@ -184,7 +184,7 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(told["databases.json"].is_string() && told["settings.json"] == "{}", "{told}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // The leader has done it, and another one that has not looked yet changes nothing.
+    // The leader reports success. A new leader that has not reported yet does not change the conditions.
     server.report(&json!({}));
     look(&context, "pg").await.unwrap();
     let (reason, message) = server.ready("postgresroles/orders");
@@ -282,7 +282,7 @@ async fn a_resource_goes_once_the_leader_has_dropped_what_it_made() {
     assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!([]));
     assert_eq!(server.get("secrets/orders-login"), None);
 
-    // One that was told to stay after all is let go, and nothing is asked for.
+    // If the policy changes to `Retain`, the finalizer is removed and no drop is requested.
     role["spec"]["deletionPolicy"] = "Retain".into();
     server.put(key, role);
     look(&context, "pg").await.unwrap();

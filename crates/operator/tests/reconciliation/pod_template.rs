@@ -11,7 +11,7 @@ use operator::{
 const ADVICE: &str =
     "remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true";
 
-/// Each with the field that is told.
+/// Pod specs, each with the field that its refusal names.
 const POD: [(&str, &str); 14] = [
     ("hostNetwork: true", "spec.hostNetwork: true"),
     ("hostPID: true", "spec.hostPID: true"),

@@ -36,7 +36,7 @@ fn trusted(bundle: &str) -> BTreeSet<String> {
     blocks.filter(|block| block.contains("BEGIN")).map(issuer).collect()
 }
 
-/// What one member has in force.
+/// The certificates that one member has loaded.
 #[derive(Clone, Default)]
 struct Member(CertificateSecrets);
 
@@ -90,7 +90,7 @@ impl World {
         self.next().rotation.state
     }
 
-    /// One reconciliation that dies after so many writes.
+    /// Runs one reconciliation that crashes after `writes` writes.
     fn pass(&mut self, writes: usize) {
         let Certificates { authority, server, peer, client, bundle: _, rotation: _ } = self.next();
         let there = [
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// Every member takes everything.
+    /// Every member loads all published certificates.
     fn learn(&mut self) {
         for member in self.members.values_mut() {
             (0..3).for_each(|which| member.take(&self.published, which));
@@ -112,7 +112,7 @@ impl World {
         self.judge();
     }
 
-    /// Whatever one member shows, every other trusts.
+    /// Asserts that every member trusts the certificates of every other member.
     fn judge(&self) {
         for (shower, shown) in &self.members {
             for (asker, asking) in &self.members {
@@ -227,7 +227,7 @@ fn k10_a_rotation_goes_on_without_a_silent_member_that_is_named_and_it_finds_its
     assert_ne!(world.signer(), old);
     assert_eq!((trusted(&world.next().bundle), world.waits()), ([world.signer()].into(), None));
     assert!(told.iter().any(|done| done.contains("every member but pg-1 trusts")), "{told:?}");
-    // It reads its Secrets.
+    // The absent member returns and reads its Secrets.
     world.learn();
 }
 
@@ -238,7 +238,7 @@ fn k10_clients_have_time_to_read_the_new_authority() {
     world.ask("now");
     world.pass(4);
     world.pass(4);
-    // Their time begins when the authority is published everywhere, not when it was made.
+    // The time for clients begins when every member trusts the authority, not when it was created.
     world.now += SignedDuration::from_hours(1);
     world.learn();
     assert_eq!(world.published_at(), None);
@@ -322,7 +322,7 @@ fn k10_it_begins_by_itself_at_two_thirds_of_the_authoritys_life() {
     assert!(world.next().rotation.completed.unwrap().contains("was made"));
 }
 
-/// Every order of writes, deaths and learning that a small generator finds, with the judge after each.
+/// Runs random sequences of writes, crashes and reloads, and checks mutual trust after each step.
 #[test]
 fn k10_no_member_ever_refuses_another_whenever_the_operator_dies_and_members_learn() {
     for seed in 0..10_u64 {

@@ -11,8 +11,8 @@ use operator::{
 };
 use serde_json::Value;
 
-/// What there is of a cluster that commit 9e8ea5b made: neither choices nor this setting are in its
-/// ConfigMaps, and its members run an agent of that time.
+/// The objects of a cluster that an older operator created: its ConfigMaps have neither choices nor this setting, and
+/// its members run an older agent.
 fn older() -> ObservedObjects {
     let mut made = validated(&cluster(MINIMAL)).unwrap();
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);
@@ -37,7 +37,7 @@ fn found(cluster: &PostgresCluster, observed: &ObservedObjects) -> ValidatedClus
     validate(&observed_at(Timestamp::UNIX_EPOCH, cluster, observed), &defaults()).cluster.unwrap()
 }
 
-/// The same after the operator has written what it chose.
+/// The observed objects after the operator has stored its choices.
 fn written(cluster: &ValidatedCluster, observed: &ObservedObjects) -> ObservedObjects {
     let memory = observed.templates.as_ref().unwrap().data.clone().unwrap();
     ObservedObjects { templates: Some(config_map::templates(cluster, memory)), ..observed.clone() }

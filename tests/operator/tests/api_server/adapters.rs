@@ -1,4 +1,4 @@
-//! What the adapters of `crates/kubernetes` assume of an API server, on a real one.
+//! Checks the assumptions of the adapters in `crates/kubernetes` against a real API server.
 
 use ha::{Boot, Epoch, Record};
 use k8s_openapi::{
@@ -89,7 +89,7 @@ async fn a_slice_passes_validation_and_keeps_its_epoch() {
             api_version: "v1".into(),
             kind: "Namespace".into(),
             name: namespace.into(),
-            // One that exists: the garbage collector deletes what belongs to nobody.
+            // The owner must exist, or the garbage collector deletes the slice.
             uid: world.uid().await,
             ..OwnerReference::default()
         },

@@ -1,6 +1,6 @@
-//! PostgresBackups: each backup that the leader reports is shown, and whoever creates one gets a backup.
+//! Each backup that the leader reports gets a PostgresBackup, and creating a PostgresBackup requests a backup.
 //!
-//! Turned red by: an operator without the right to create PostgresBackups, a policy that lets it ask for backups.
+//! Fails if the operator may not create PostgresBackups, or if the admission policy lets it request backups.
 
 use api::PostgresBackup;
 use api::backups::{BackupPhase, BackupRequest};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::policies::formed;
 use crate::world::{self, CALL, IDENTITY, World, operator_config};
 
-/// What an operator has with the rights of the chart.
+/// The context of an operator with the rights that the chart grants.
 pub(crate) async fn context() -> BackupsContext {
     let client =
         kube::Client::try_from(kubernetes::client::for_calls(operator_config().await, CALL)).unwrap();
@@ -24,7 +24,7 @@ pub(crate) async fn context() -> BackupsContext {
     BackupsContext::new(calls.clone(), EventRecorder::new(calls, "operator", "test"), Metrics::default())
 }
 
-/// As the leader does.
+/// Writes `status.backup`, as the leader does.
 pub(crate) async fn report(world: &World, backup: &Value) {
     let cluster = world.cluster("pg").await;
     let status = json!({"backup": backup});
@@ -79,7 +79,7 @@ async fn backups_are_shown_and_requests_passed_on() {
     let both = [("now".to_owned(), done), ("pg-20261220-010000f".to_owned(), done)];
     assert_eq!(list().await, both);
 
-    // Nothing of the repository is lost with an object.
+    // A deleted object is created again, because its backup is still in the repository.
     objects.delete("pg-20261220-010000f", &DeleteParams::default()).await.unwrap();
     reconcile().await;
     assert_eq!(list().await, both);

@@ -1,8 +1,8 @@
-//! Before there is data every field may be corrected, and everything that was made from it follows: pods, claims, what
-//! members are told. From then on the same edits are refused.
+//! Before there is data, every field may be corrected, and pods, claims and the members' settings follow. Once there is
+//! data, the same edits are refused.
 //!
-//! Turned red by: a transition rule that applies too early, a pinned version or image that stays, a pod that waits to be
-//! ready before it is replaced, a claim that nobody makes anew.
+//! Fails if a transition rule applies too early, a pinned version or image stays, a pod must be ready before it is
+//! replaced, or a claim is not recreated.
 
 use api::names;
 use api::settings::MemberSettings;
@@ -14,7 +14,7 @@ use crate::operator_process::Operator;
 use crate::wait;
 use crate::world::{self, World};
 
-/// What the scheduler says of a pod whose claim gets no volume.
+/// The scheduler's message for a pod whose claim gets no volume.
 const NO_VOLUME: &str = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
 
 async fn member_settings(world: &World) -> Option<MemberSettings> {
@@ -22,7 +22,7 @@ async fn member_settings(world: &World) -> Option<MemberSettings> {
     MemberSettings::from_json(map["data"][names::SETTINGS_KEY].as_str()?).ok()
 }
 
-/// Plays the scheduler. An error: the pod is gone by now.
+/// Marks a pod as unschedulable, as the scheduler would. Returns an error if the pod is gone.
 async fn no_node(world: &World, pod: &str) -> Result<(), &'static str> {
     let condition =
         json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": NO_VOLUME});
@@ -68,7 +68,7 @@ async fn everything_may_be_corrected_until_there_is_data() {
     })
     .await;
 
-    // Only the first primary needs what is read once.
+    // Members may read the bootstrap SQL only until the first primary exists.
     let may_read = async || {
         let role = world.get(&world::ROLE, &names::member_role("pg")).await.ok_or("no Role")?;
         Ok::<_, &str>(role["rules"].to_string().contains("\"first\""))

@@ -1,8 +1,8 @@
-//! The operator dies after each of its writes, the answer to the last one lost; another one goes on. In the end
-//! everything is as if nobody had died.
+//! The operator crashes after each of its writes in turn, without getting the response, and another operator continues.
+//! The final state must equal that of a run without a crash.
 //!
-//! Turned red by: a decision that rests on what an operator remembers, a write whose repetition is refused, a record made
-//! after the first volume.
+//! Fails if a decision depends on the operator's memory, a repeated write is refused, or the record is created after
+//! the first volume.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -18,11 +18,11 @@ use crate::world::{self, World};
 
 /// More writes than any of the scenarios takes.
 const MOST: usize = 80;
-/// So many of them run at a time.
+/// The number of concurrent runs.
 const AT_ONCE: usize = 4;
-/// Without `--all` it dies after one of so many writes, and in another run after others.
+/// Without `--all`, only one in this many writes is a crash point. The choice varies between runs.
 const SHARE: usize = 3;
-/// Silence that counts as settled.
+/// The operator counts as settled after this long without a write.
 const SETTLED: Duration = Duration::from_millis(700);
 
 /// What happens to a cluster.
@@ -40,7 +40,7 @@ fn spec(policy: &str) -> Value {
 }
 
 impl Act {
-    /// Brings the world to where the act begins, undisturbed.
+    /// Creates the state in which the act begins, without any crash.
     async fn prepare(self, world: &World) {
         if self == Self::Create {
             return;
@@ -91,7 +91,7 @@ async fn gone(world: &World) {
     .await;
 }
 
-/// One run; the operator dies after `writes`, if it comes to it. The end, and the writes of a life that did not end.
+/// Crashes the operator after `writes` writes. Returns the final state and, if no crash happened, all its writes.
 async fn run(act: Act, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
     let world = World::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");

@@ -1,7 +1,7 @@
-//! K15: a deletion is ordered. Pods stop first, while everything that they need for it is there; what was promised to stay
-//! stays and is adopted; nothing of somebody else's goes along.
+//! Deletion is ordered: pods stop first, while the objects that they need still exist. Retained objects stay and are
+//! adopted again, and objects of other owners are not deleted (K15).
 //!
-//! Turned red by: a Secret or record deleted before the last pod is gone, a kept object with an owner.
+//! Fails if a Secret or the record is deleted before the last pod is gone, or if a retained object has an owner.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn formed(name: &str, policy: &str) -> (World, Operator, FakeAgents) {
     (world, operator, agents)
 }
 
-/// A pod that takes its time to stop.
+/// Adds or removes a finalizer, to simulate a pod that stops slowly.
 async fn slow(world: &World, pod: &str, slow: bool) {
     let finalizers = if slow { json!(["tests.matriarch.dev/slow"]) } else { Value::Null };
     let patch = json!({"metadata": {"finalizers": finalizers}});
@@ -46,7 +46,7 @@ async fn secret(world: &World, name: &str, key: &str) -> Option<Value> {
     world.get(&world::SECRET, name).await.map(|secret| secret["data"][key].clone())
 }
 
-/// What an orderly stop needs.
+/// Asserts that the objects exist that members need for a clean stop.
 async fn all_there(world: &World) {
     for (kind, name) in [
         (world::LEASE, names::lease("pg")),
@@ -84,7 +84,7 @@ async fn k15_pods_stop_before_anything_that_they_need_goes() {
             if stopping && names == ["pg-1"] { Ok(()) } else { Err((names, stopping)) }
         })
         .await;
-        // Longer than the operator's pause between two looks.
+        // Wait longer than the operator's requeue interval.
         wait::always(Duration::from_secs(6), "a cluster that waits", || async {
             world.get(&world::CLUSTER, "pg").await.map(drop).ok_or("gone")
         })

@@ -1,7 +1,7 @@
-//! Whatever somebody deletes or edits of a cluster comes back, or is told in a condition. At rest the operator looks again
-//! only every ten minutes, so what comes back sooner was seen by its watch.
+//! The operator restores each deleted or edited object of a cluster, or reports it in a condition. At rest it requeues
+//! only every ten minutes, so an earlier repair proves that a watch saw the change.
 //!
-//! Turned red by: a kind that is not watched, an apply that is skipped when somebody else changed the object.
+//! Fails if a kind is not watched, or if an apply is skipped although another writer changed the object.
 
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,9 @@ use crate::wait;
 use crate::world::{self, Kind, World};
 
 const SETTLED: Duration = Duration::from_millis(400);
-/// For so long an old pod stops. The StatefulSet controller then waits ten seconds and more between two tries.
+/// How long an old pod takes to stop. By then the StatefulSet controller backs off for ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
-/// Within this time its successor is there, where the operator asks for it: it looks again every five seconds.
+/// The new pod must exist within this time, because the operator requeues every five seconds and triggers a retry.
 const ASKED: Duration = Duration::from_secs(6);
 
 async fn formed(name: &str) -> (World, Operator, FakeAgents) {
@@ -36,7 +36,7 @@ async fn formed(name: &str) -> (World, Operator, FakeAgents) {
 async fn as_before(world: &World, operator: &Operator, before: &crate::dump::Dump, what: &str) {
     wait::until(&format!("the state before {what}"), || async {
         let mut now = dump(world).await;
-        // The claim of a member too many stays, as always.
+        // The claim of a surplus member is always retained.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
         let differs = difference(before, &now);
         if differs.is_empty() { Ok(()) } else { Err(differs) }
@@ -151,7 +151,7 @@ async fn a_selector_on_a_route_is_taken_away() {
     for service in [names::write_service("pg"), names::read_service("pg")] {
         let selector = json!({"spec": {"selector": {"matriarch.dev/cluster": "pg"}}});
         world.merge(&world::SERVICE, &service, &selector).await;
-        // Kubernetes' own: it is there for an instant, or was deleted before this looks.
+        // Kubernetes' own slice exists only for a moment, and may be deleted before this check.
         as_before(&world, &operator, &before, &format!("{service} got a selector")).await;
         let strange = || async {
             let slices = world.dynamic(&world::SLICE);
@@ -241,7 +241,7 @@ async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Turned red by: a StatefulSet that is not touched while a pod is absent (decision 25).
+/// Fails if the operator does not touch the StatefulSet while a pod is missing (decision 25).
 #[tokio::test]
 async fn a_pod_whose_predecessor_stopped_slowly_is_asked_for() {
     let (world, _operator, _agents) = formed("slow-stop").await;
@@ -255,7 +255,7 @@ async fn a_pod_whose_predecessor_stopped_slowly_is_asked_for() {
     };
     hold(json!(["matriarch.dev/test"])).await;
     world.dynamic(&world::STATEFUL_SET).delete("pg", &DeleteParams::default()).await.unwrap();
-    // How long the old pod stops, not a wait for anything.
+    // This sleep simulates the slow stop of the old pod.
     tokio::time::sleep(SLOW_STOP).await;
     hold(Value::Null).await;
     let gone = Instant::now();

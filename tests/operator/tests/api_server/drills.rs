@@ -1,6 +1,6 @@
-//! Restore drills: a temporary cluster comes and goes, whichever operator is there, and nobody else's object is touched.
+//! A restore drill creates and deletes its temporary cluster across operator restarts, and touches no foreign object.
 //!
-//! Turned red by: an operator without the right to create or delete PostgresClusters, a policy that lets it delete any.
+//! Fails if the operator may not create or delete PostgresClusters, or if the admission policy lets it delete any one.
 
 use api::conditions::{reasons, types};
 use api::{PostgresCluster, RestoreDrillStatus};
@@ -16,13 +16,13 @@ use crate::world::{IDENTITY, World};
 
 const NAME: &str = "pg-drill";
 
-/// Every step by an operator that knows nothing of the ones before.
+/// Runs one step with a new operator, which remembers nothing of earlier steps.
 async fn step(world: &World) -> RestoreDrillStatus {
     Box::pin(reconcile_backups(&context().await, &world.namespace, "pg")).await.unwrap();
     world.status("pg").await.restore_drill.unwrap_or_default()
 }
 
-/// As if the last drill had been long ago.
+/// Makes a drill due by backdating the last one.
 async fn make_due(world: &World) {
     let long_ago = Timestamp::now() - SignedDuration::from_hours(3);
     let last =
@@ -69,7 +69,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     assert!(temporary(&world).await.is_none(), "it is cleaned up");
     assert!(step(&world).await.running.is_none(), "the next one is not due yet");
 
-    // A cluster of the user's that happens to have the name.
+    // A user's cluster happens to have the name of the temporary one.
     let theirs = world.create(NAME, json!({"storage": {"size": "1Gi"}})).await;
     make_due(&world).await;
     step(&world).await;

@@ -1,5 +1,5 @@
-//! Everything in a namespace in a form in which two equal clusters are equal: identities, addresses, times and random
-//! material become words, everything else stays.
+//! Dumps a namespace so that equivalent clusters compare equal: placeholders replace UIDs, addresses, times and random
+//! data.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::world::{self, KINDS, World};
 
-/// Fields that differ between two equal clusters and say nothing.
+/// Irrelevant fields that differ between equivalent clusters.
 const NOISE: [&str; 10] = [
     "resourceVersion",
     "generation",
@@ -25,18 +25,17 @@ const NOISE: [&str; 10] = [
 /// Objects by kind and name.
 pub(crate) type Dump = BTreeMap<String, Value>;
 
-/// Reads the namespace.
 pub(crate) async fn dump(world: &World) -> Dump {
     let mut objects = BTreeMap::new();
     for kind in KINDS {
         for mut object in world.all(&kind).await {
             let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-            // Items of a list do not say what they are.
+            // Items of a list have no `kind`.
             object["kind"] = kind.kind.into();
             objects.insert(format!("{}/{name}", kind.kind), object);
         }
     }
-    // What Kubernetes puts into every namespace by itself.
+    // Kubernetes creates these in every namespace.
     objects.remove("ServiceAccount/default");
     objects.remove("ConfigMap/kube-root-ca.crt");
     objects.retain(|key, object| {
@@ -47,7 +46,7 @@ pub(crate) async fn dump(world: &World) -> Dump {
     let mut plained = Dump::new();
     for (key, object) in objects {
         let mut object = plain(&words, object);
-        // In the order of addresses, which are random.
+        // Sort again: endpoints are ordered by their addresses, which are random.
         if let Some(endpoints) = object["endpoints"].as_array_mut() {
             endpoints.sort_by_key(ToString::to_string);
         }
@@ -91,7 +90,7 @@ fn compare(at: &str, one: &Value, other: &Value, told: &mut String) {
     }
 }
 
-/// What stands for what.
+/// Texts that differ between runs, and their placeholders.
 struct Words(Vec<(String, String)>);
 
 impl Words {
@@ -137,7 +136,7 @@ fn plain(words: &Words, value: Value) -> Value {
 
 fn plain_map(words: &Words, map: Map<String, Value>) -> Map<String, Value> {
     let secret = map.get("kind").is_some_and(|kind| kind == world::SECRET.kind);
-    // Written by whoever runs pods, in his own time.
+    // Kubernetes writes the status of these kinds asynchronously.
     let foreign = [world::POD, world::STATEFUL_SET, world::BUDGET, world::CLAIM]
         .iter()
         .any(|kind| map.get("kind").is_some_and(|there| there == kind.kind));
@@ -165,7 +164,7 @@ fn decode(base64: &str) -> String {
     String::from_utf8(bytes.0).unwrap()
 }
 
-/// UIDs of what no longer exists.
+/// Replaces the remaining UIDs, which belong to deleted objects.
 fn identities(text: &str) -> String {
     let is = |word: &str| {
         word.len() == 36
@@ -182,7 +181,7 @@ fn identities(text: &str) -> String {
     plain
 }
 
-/// PEM blocks by their number: how many certificates a bundle has matters, not which.
+/// Removes the content of PEM blocks, because only the number of certificates in a bundle matters.
 fn certificates(text: &str) -> String {
     let mut plain = String::new();
     let mut inside = false;

@@ -1,6 +1,6 @@
-//! Two operators at once, each a process: one acts, the other waits, and takes over when the first is killed.
+//! Runs two operator processes: one leads, and the other waits and takes over when the first is killed.
 //!
-//! Turned red by: an operator that works without leading, a Lease that is never taken over.
+//! Fails if an operator reconciles without leading, or if the Lease is never taken over.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::wait;
 use crate::world::{self, KUBECONFIG, World};
 
-/// The holder's Lease is free after 15 s of silence, and looked at every 2 s.
+/// The Lease expires after 15 s without a renewal, and is checked every 2 s.
 const TAKE_OVER: Duration = Duration::from_secs(30);
 
 struct Process {
@@ -108,7 +108,7 @@ async fn one_acts_and_the_other_takes_over() {
     assert!(holder(&world).await.is_some_and(|holder| holder.starts_with("two_")));
     comes_back(&world).await;
 
-    // A third one that comes while the second leads only waits; an orderly end hands over at once.
+    // A third operator waits while the second leads, and takes over at once when the second stops cleanly.
     let three = Process::start(&world, "three");
     wait::until("three waits", || async {
         if three.log_text().contains("waiting for the leadership") { Ok(()) } else { Err(three.log_text()) }

@@ -2,8 +2,8 @@
 //! `operator` of the tests.
 //!
 //! Run by `cargo xtask test operator`, which starts the API server and names its kubeconfig in
-//! `MATRIARCH_API_SERVER_KUBECONFIG`; without it every test fails and says so. Each test has a namespace and an operator
-//! of its own; pods never run: [`fake_agents`] plays kubelet and agents.
+//! `MATRIARCH_API_SERVER_KUBECONFIG`; without it every test fails and says so. Each test has a namespace and an
+//! operator of its own; pods never run: [`fake_agents`] plays kubelet and agents.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,7 +1,7 @@
-//! The members' NetworkPolicy is there when it is wanted, and never beside one of the user's.
+//! The members' NetworkPolicy exists when it is enabled, but never beside a policy of the user.
 //!
-//! Turned red by: a policy that `enabled: false` leaves behind, one that opens what the user's has closed, a watch that sees
-//! only the operator's own.
+//! Fails if the policy stays after `enabled: false`, if it opens a port that the user's policy closes, or if the
+//! operator watches only its own policies.
 
 use api::names;
 use serde_json::json;

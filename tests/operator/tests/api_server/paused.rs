@@ -1,6 +1,6 @@
-//! `paused`: the operator leaves the cluster alone and says so; afterwards it catches up.
+//! While a cluster is `paused`, the operator leaves it alone and reports that. Afterwards it catches up.
 //!
-//! Turned red by: an object written while the cluster is paused.
+//! Fails if an object is written while the cluster is paused.
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +30,7 @@ async fn a_paused_cluster_is_left_alone() {
     world.dynamic(&world::POD).delete("pg-2", &kube::api::DeleteParams::default()).await.unwrap();
     tokio::time::sleep(Duration::from_secs(7)).await;
     let writes: Vec<String> = operator.traffic.since(since);
-    // A route to a pod that is gone is emptied whatever the user wants (K3).
-    // Members are told of the pause.
+    // The settings inform members of the pause. A slice whose pod is gone is emptied even during a pause (K3).
     let allowed = [
         "PATCH postgresclusters/pg/status",
         "PUT endpointslices/pg-pgread-ipv4",

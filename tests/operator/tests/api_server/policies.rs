@@ -1,7 +1,7 @@
-//! What the admission policies of the chart refuse to members and to the operator, and that they hinder nobody else. That
-//! they refuse nothing that the operator writes is shown by every other test here, since all run with them.
+//! The chart's admission policies restrict members and the operator, but no other user. All other tests here run with
+//! the policies, too, which shows that they allow every write that the operator needs.
 //!
-//! Turned red by: a chart without the policies.
+//! Fails if the chart lacks the policies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::world::{self, CALL, IDENTITY, Kind, World, operator_config};
 const EVENT: Kind = Kind { group: "events.k8s.io", version: "v1", kind: "Event", plural: "events" };
 const ENDPOINTS: Kind = Kind { group: "", version: "v1", kind: "Endpoints", plural: "endpoints" };
 
-/// A formed cluster `pg` whose agents act no more.
+/// A healthy cluster `pg` whose agents have stopped.
 pub(crate) async fn formed(name: &str) -> (World, Operator) {
     let world = World::new(name).await;
     let operator = Operator::start(&world).await;
@@ -36,7 +36,7 @@ pub(crate) async fn formed(name: &str) -> (World, Operator) {
     (world, operator)
 }
 
-/// A request that the API server answers and does not carry out.
+/// A request that is sent as a dry run.
 #[derive(Clone, Debug)]
 enum Request {
     Create(Value),
@@ -68,7 +68,7 @@ impl Request {
     }
 }
 
-/// Refused by a policy in these words. It may not be in force yet when a test begins.
+/// Waits until a policy refuses the request with the message `why`. The policy may not be in force at first.
 async fn refused(who: &World, kind: &Kind, request: Request, why: &str) {
     wait::until_within(Duration::from_secs(10), &format!("{request:?} is refused: {why}"), || async {
         match request.clone().ask(who, kind).await {
@@ -117,7 +117,7 @@ async fn k2_a_member_points_the_services_of_its_cluster_and_no_others() {
         refused(&member, &world::SLICE, Request::Replace(there), of_cluster).await;
     }
 
-    // What the leader does at a failover, by its own code: it points, points elsewhere, and empties.
+    // Use the leader's own code to write the slices as in a failover: publish, publish again, and retract.
     let pod = PodFacts::of(&world.api::<Pod>().get("pg-0").await.unwrap()).unwrap();
     let slices = Slices::new(member.calls.clone(), FieldManager::AGENT);
     for service in [names::write_service("pg"), names::read_service("pg")] {
@@ -133,7 +133,7 @@ async fn k2_a_member_points_the_services_of_its_cluster_and_no_others() {
         };
         assert_eq!(publish(7).await, Published::Written, "{service}");
         world.delete(&world::SLICE, &format!("{service}-ipv4")).await;
-        // The operator may be faster with an empty one.
+        // The operator may recreate the slice first, without endpoints.
         assert_eq!(publish(8).await, Published::Written, "{service}: a deleted slice is made again");
         let emptied = slices.retract(&route, IpFamily::V4, ha::Epoch(8), ha::Boot(8)).await.unwrap();
         assert_eq!(emptied, Published::Written, "{service}");
@@ -190,7 +190,7 @@ async fn k18_a_member_changes_the_label_role_of_a_pod_and_nothing_else() {
     allowed(&member, &world::POD, role("replica")).await;
 }
 
-/// Other people's service accounts may be called as members' are.
+/// Unrelated ServiceAccounts may also have names that end in `-member`.
 #[tokio::test]
 async fn a_stranger_called_member_is_not_hindered() {
     let (world, _operator) = formed("strangers").await;
@@ -211,7 +211,7 @@ async fn a_stranger_called_member_is_not_hindered() {
         }
     };
     grant("foo-member", "discovery.k8s.io", "endpointslices").await;
-    // Somebody who may do everything, and whose name even fits a cluster's.
+    // This account has all rights, and a name like that of a cluster's members.
     grant("team-member", "*", "*").await;
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "shop", "uid": "u"});
     for name in ["foo-member", "team-member"] {
@@ -241,7 +241,7 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
     let ours = json!({"matriarch.dev/cluster": "pg"});
     let belongs = "the operator changes only what belongs to a PostgresCluster";
     for kind in [world::SECRET, world::CONFIG_MAP, world::SERVICE_ACCOUNT, world::LEASE] {
-        // A label that comes with the request proves nothing.
+        // A label that the request itself adds does not prove ownership.
         let change = Request::Merge("shop", json!({"metadata": {"labels": ours}}));
         refused(&operator, &kind, change, belongs).await;
         refused(&operator, &kind, Request::Delete("shop"), belongs).await;
@@ -281,7 +281,7 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
     allowed(&operator, &world::ROLE, grant(json!([status, rule("pods", "patch", &["pg-0"])]))).await;
     let account = json!({"spec": {"template": {"spec": {"serviceAccountName": "shop"}}}});
     refused(&operator, &world::STATEFUL_SET, Request::Merge("pg", account), "no pods but members").await;
-    // Whoever made it, it must not lead the clients of a Service of ours elsewhere (K1).
+    // The operator may delete Endpoints of any origin, because they could misroute clients of our Services (K1).
     make(ENDPOINTS, json!({"metadata": {"name": "by-hand"}})).await;
     allowed(&operator, &ENDPOINTS, Request::Delete("by-hand")).await;
 }
@@ -340,7 +340,7 @@ async fn roles_and_databases_are_passed_on() {
             .unwrap();
     };
     pass_on().await;
-    // Secrets that exist are written in another way.
+    // Rotate the passwords, because updating a Secret differs from creating it.
     for place in [&world, &apart] {
         let rotate = json!({"metadata": {"annotations": {"matriarch.dev/rotate-password": "now"}}});
         let roles = place.api::<api::PostgresRole>();
@@ -352,7 +352,7 @@ async fn roles_and_databases_are_passed_on() {
         assert_eq!(login["metadata"]["annotations"]["matriarch.dev/rotate-password"], "now");
     }
     assert!(world.get(&world::SECRET, &names::databases_secret("pg")).await.is_some());
-    // Without their cluster they go at once, and so does what was passed on.
+    // Without their cluster, the roles are deleted at once, and so is the list for the leader.
     for place in [&world, &apart] {
         place.api::<api::PostgresRole>().delete("shop", &DeleteParams::default()).await.unwrap();
     }

@@ -1,7 +1,7 @@
-//! L2: a cluster at rest costs no write. Counted at the operator's own client, Events included, for a healthy cluster, one
-//! whose members do not come up, and one whose spec is refused.
+//! A cluster at rest costs no write (L2). The test counts writes, including Events, at the operator's client: for a
+//! healthy cluster, one whose members do not start, and one whose spec is refused.
 //!
-//! Turned red by: a status that says something new each time, an apply that is not skipped.
+//! Fails if the status changes with each reconciliation, or if an unchanged object is applied again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ async fn l2_a_cluster_at_rest_costs_no_write() {
     let before = versions(&world).await;
     operator.kill();
 
-    // Another one knows nothing: it may apply every object once, which changes none.
+    // A new operator remembers nothing, so it may apply every object once, but must change none.
     let other = Operator::start(&world).await;
     wait::until("every object looked at once", || async {
         let told: Vec<String> = other.traffic.writes().iter().map(crate::traffic::Write::summary).collect();

@@ -1,7 +1,7 @@
-//! A record that is gone is put back, as it was, once every member has said what it keeps (§2).
+//! The operator restores a deleted record once every member has reported its copy (§2).
 //!
-//! Members are listeners of the test's own on loopback, where pods say that they are; the certificates are the cluster's.
-//! Turned red by: a record that is put back without one of the members, or otherwise than the newest of them keeps it.
+//! The test simulates members with listeners on loopback, at the pods' addresses and with the cluster's certificates.
+//! Fails if the record is restored without the answer of a member, or differs from the newest copy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -30,7 +30,7 @@ const LONG_ENOUGH: Duration = Duration::from_secs(9);
 
 type Answers = Arc<Mutex<BTreeMap<String, Kept>>>;
 
-/// Listens as every member and answers what `answers` holds for it. Pods say the addresses.
+/// Starts a listener for each member that replies from `answers`, and writes its address into the pod's status.
 async fn listen(world: &World, cluster: &str, answers: &Answers) {
     let secret = world.calls.get::<Secret>(&world.namespace, &names::peer_secret(cluster)).await.unwrap();
     let data = secret.unwrap().data.unwrap();
@@ -53,7 +53,7 @@ async fn listen(world: &World, cluster: &str, answers: &Answers) {
                 let Ok(asked) = wire::frame::read(&mut stream, &mut buffer).await else { continue };
                 assert_eq!(Question::from_frame(asked), Some(Question::LostRecord));
                 let answer = Answer { kept: answers.lock().unwrap().get(&name).cloned() };
-                // Who asked may have had enough.
+                // The operator may have closed the connection already.
                 let _ = stream.write_all(&wire::frame::encode(&answer).unwrap()).await;
                 let _ = stream.shutdown().await;
             }
@@ -63,7 +63,7 @@ async fn listen(world: &World, cluster: &str, answers: &Answers) {
 
 fn kept(record: &Record, ordinal: u64, generation: u64) -> (String, Kept) {
     let name = names::pod("pg", u32::try_from(ordinal).unwrap());
-    // As the play numbers them.
+    // Number the incarnations as the fake agents do.
     let member = MemberId { name: MemberName(name.clone()), incarnation: Incarnation(ordinal + 1) };
     let record = Record { generation, ..record.clone() };
     (
@@ -120,7 +120,7 @@ async fn a_lost_record_is_put_back_once_all_members_have_said_what_they_keep() {
         json!(null),
         "it outlives the cluster, as the first one does"
     );
-    // The routes of pods whose addresses changed were emptied (K3), and nobody plays the agents that point them anew.
+    // The slices were emptied when the pods' addresses changed, and no fake agent publishes them again (K3).
     world.wait_for_condition("pg", "Ready", "False", &["RoutePending", "pg-0 leads in epoch 1"]).await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>();
     let told = events.list(&ListParams::default()).await.unwrap().items;

@@ -1,6 +1,6 @@
-//! A record that is gone while there may be data is never made anew: that would be an invitation to run initdb (K15, K20).
+//! A lost record is never replaced by an empty one while data may exist, since a member could run initdb (K15, K20).
 //!
-//! Turned red by: a record made whenever there is none.
+//! Fails if the operator creates a record whenever there is none.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::operator_process::Operator;
 use crate::wait;
 use crate::world::{self, World};
 
-/// Long enough for a reconciliation that something woke, and for the one after five seconds.
+/// Long enough for a reconciliation after a watch event, and for the requeue five seconds later.
 const LONG_ENOUGH: Duration = Duration::from_secs(7);
 
 async fn stays_lost(world: &World) {
@@ -40,7 +40,7 @@ async fn a_lost_record_is_told_and_never_made_anew() {
     assert_eq!(world.status("pg").await.phase, Some(api::Phase::NoMaster));
     stays_lost(&world).await;
 
-    // Nor by an operator that knows nothing of what was, nor when only the volumes are left.
+    // A new operator does not create the record either, even when only the volumes are left.
     operator.kill();
     let set = world.dynamic(&world::STATEFUL_SET);
     let params =

@@ -1,8 +1,8 @@
-//! K12: a roll-out that stops at a bad template goes back to the last good one, until the spec changes. K24: what the
-//! operator chose stays chosen, whatever a newer operator would choose. Only its image of PostgreSQL is followed, when the cluster's
-//! maintenance windows allow it.
+//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). A cluster keeps
+//! its chosen defaults under a newer operator. Only the image of PostgreSQL follows the operator, when the maintenance
+//! windows allow it (K24).
 //!
-//! Turned red by: a halted roll-out whose template stays, a major version or an agent that follows the operator.
+//! Fails if a halted roll-out keeps its template, or if the major version or the agent follows the operator.
 
 use std::time::Duration;
 
@@ -56,11 +56,11 @@ async fn k12_a_bad_image_is_taken_back_and_nobody_gets_it_meanwhile() {
         if there.iter().any(|(_, is)| *is == bad) { Ok(()) } else { Err(there) }
     })
     .await;
-    // Whether a bad image is bad is known after half a minute.
+    // The operator reports a bad image after half a minute.
     let halted = world.wait_for_condition("pg", "RollOutHalted", "True", &["FirstMemberUnhealthy"]).await;
     assert!(halted.contains("pg-2") && halted.contains(&bad), "{halted}");
     assert_eq!(image(&world).await, GOOD, "the last good template");
-    // A pod that is made anew while it is halted gets the good one.
+    // A pod that is recreated while the roll-out is halted gets the good image.
     world.api::<Pod>().delete("pg-1", &DeleteParams::default()).await.unwrap();
     wait::always(Duration::from_secs(3), "at most one bad member", || async {
         let there = images(&world).await;
@@ -80,7 +80,7 @@ async fn k12_a_bad_image_is_taken_back_and_nobody_gets_it_meanwhile() {
     all_have(&world, GOOD).await;
 }
 
-/// Turned red by: a pod that waits for a node and counts as failed, a change that is not carried out when there is one.
+/// Fails if a pod that waits for a node counts as failed, or if the roll-out does not continue once the node exists.
 #[tokio::test]
 async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there() {
     let world = World::new("autoscaled").await;
@@ -90,7 +90,7 @@ async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there
     world.wait_until_healthy("pg").await;
     let selector = json!({"pool": world.namespace});
     world.edit("pg", json!({"scheduling": {"nodeSelector": selector}})).await;
-    // What a pod lacks is told after half a minute.
+    // The operator reports after half a minute what a pod waits for.
     wait::until_within(Duration::from_secs(120), "a member that waits for a node", || async {
         let (_, _, message) = world.condition("pg", "Degraded").await;
         let words = format!("pg-1 (waits for a node: {NO_NODE})");
@@ -186,7 +186,7 @@ async fn k24_another_operator_changes_no_cluster_at_rest() {
     .await;
 }
 
-/// Turned red by: a choice that is read from the status, which members may write.
+/// Fails if the operator reads a choice from the status, which members may write.
 #[tokio::test]
 async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     let world = World::new("status").await;
@@ -195,7 +195,7 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
     world.wait_until_healthy("pg").await;
     operator.wait_until_quiet(Duration::from_millis(700)).await;
-    // Nobody repairs the report before the spec changes.
+    // Stop the operator, so that it cannot repair the status before the spec changes.
     operator.kill();
     let evil = json!({"status": {"pinned": {"version": 17, "image": "evil", "agentImage": "evil"}}});
     let clusters = world.dynamic(&world::CLUSTER);
@@ -216,7 +216,7 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     .await;
 }
 
-/// Turned red by: an image that is chosen once for ever, a window that nobody looks at or that nobody wakes up for.
+/// Fails if the image stays pinned, or if the operator ignores the window or does not requeue for its opening.
 #[tokio::test]
 async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";
@@ -228,7 +228,7 @@ async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     operator.wait_until_quiet(Duration::from_millis(700)).await;
     operator.kill();
 
-    // A window opens at a full minute: the next one that leaves time to look before it.
+    // Windows open at full minutes. Choose the next minute that leaves time for checks before it.
     let now = jiff::Timestamp::now().as_second();
     let opens = jiff::Timestamp::from_second((now + 20).div_euclid(60) * 60 + 60).unwrap();
     let closes = opens + jiff::SignedDuration::from_mins(60);

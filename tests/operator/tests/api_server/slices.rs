@@ -1,8 +1,8 @@
-//! K3: the operator empties a slice whose pod is gone or whose address is another's, on the very version that it looked
-//! at, and touches no other.
+//! The operator empties a slice whose pod is gone or has another address. It writes only the version that it has read,
+//! and touches no other slice (K3).
 //!
-//! Turned red by: a slice replaced without its resourceVersion, a pod recognised by its name, an emptied slice that was
-//! right, an operator that does not wait while members choose.
+//! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a correct
+//! slice, or does not pause during an election.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ async fn emptied(world: &World) {
     .await;
 }
 
-/// A formed cluster whose agents act no more: nobody but the operator writes the slice.
+/// A healthy cluster whose agents have stopped, so that only the operator writes the slice.
 async fn formed(name: &str, instances: u32) -> (World, Operator) {
     let world = World::new(name).await;
     let operator = Operator::start(&world).await;
@@ -50,7 +50,7 @@ async fn formed(name: &str, instances: u32) -> (World, Operator) {
 #[tokio::test]
 async fn k3_a_slice_is_emptied_when_its_pod_is_gone() {
     let (world, _operator) = formed("gone", 1).await;
-    // A pod of the same name comes at once; it is another.
+    // A new pod with the same name but another UID appears at once.
     world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
     emptied(&world).await;
     let slice = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
@@ -91,7 +91,7 @@ async fn k3_a_paused_cluster_s_stale_slice_is_emptied_too() {
 #[tokio::test]
 async fn k3_a_refused_cluster_s_stale_slice_is_emptied_too() {
     let (world, _operator) = formed("refusedslice", 1).await;
-    // The schema takes it, the operator does not.
+    // The schema accepts this limit, but the operator refuses it.
     world.edit("pg", json!({"resources": {"limits": {"memory": "64Mi"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "False", &["surely takes"]).await;
     world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
@@ -102,7 +102,7 @@ async fn k3_a_refused_cluster_s_stale_slice_is_emptied_too() {
 async fn k3_a_slice_that_is_right_is_left_alone() {
     let (world, operator) = formed("right", 2).await;
     let before = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
-    // Readiness decides nothing about the route: the agents do.
+    // The agents decide the route; the readiness of a pod does not.
     let not_ready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
     let pods = world.api::<Pod>();
     pods.patch_status("pg-0", &PatchParams::default(), &Patch::Merge(&not_ready)).await.unwrap();

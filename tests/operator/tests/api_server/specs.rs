@@ -1,7 +1,7 @@
-//! Specs that only the operator, or the cluster, can refuse: told in `SpecValid` in a sentence that says what to write
-//! instead, nothing changed, and healed by undoing the edit. What the schema refuses is a scenario of the end-to-end tests.
+//! If the operator or Kubernetes refuses a spec, `SpecValid` says what to write instead, no object changes, and undoing
+//! the edit clears the condition. The end-to-end tests cover the refusals of the schema.
 //!
-//! Turned red by: a refusal that is not told, an object written in spite of it, a condition that stays.
+//! Fails if a refusal is not reported, an object is written despite it, or the condition stays.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::operator_process::{Operator, defaults};
 use crate::wait;
 use crate::world::{self, World};
 
-/// An edit, pieces of what is told, and the edit that undoes it.
+/// An edit, parts of the expected message, and the edit that undoes the first.
 type Case = (Value, &'static [&'static str], Value);
 
 fn refused() -> Vec<Case> {
@@ -80,7 +80,7 @@ async fn a_refused_spec_changes_nothing_and_heals() {
     }
 }
 
-/// A PostgresCluster as kubectl sends it.
+/// Applies a PostgresCluster as kubectl does.
 async fn apply(world: &World, name: &str, spec: Value) -> kube::Result<()> {
     let manifest = json!({"apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster",
         "metadata": {"name": name}, "spec": spec});
@@ -88,7 +88,7 @@ async fn apply(world: &World, name: &str, spec: Value) -> kube::Result<()> {
     clusters.patch(name, &PatchParams::apply("kubectl"), &Patch::Apply(&manifest)).await.map(drop)
 }
 
-/// Turned red by: a schema that wants quotes, a refusal that names one mistake at a time.
+/// Fails if the schema requires quotes, or if a refusal names only one mistake at a time.
 #[tokio::test]
 async fn values_need_no_quotes_and_all_wrong_parameters_are_told_at_once() {
     let world = World::new("typing").await;
@@ -145,7 +145,7 @@ async fn a_template_that_kubernetes_refuses_is_told_and_heals() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Turned red by: a change that only the StatefulSet is asked about, since Pod Security admits every StatefulSet.
+/// Fails if the dry run covers only the StatefulSet, since Pod Security admits every StatefulSet.
 #[tokio::test]
 async fn k12_pods_that_pod_security_refuses_are_told_before_a_member_is_deleted() {
     let world = World::new("security").await;
@@ -166,7 +166,7 @@ async fn k12_pods_that_pod_security_refuses_are_told_before_a_member_is_deleted(
     world.wait_for_condition("pg", "SpecValid", "False", &told).await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     assert_eq!(uids().await, before, "no member is replaced");
-    // Members themselves are admitted.
+    // Pod Security admits members without the user's template.
     world.edit("pg", json!({"podTemplate": null, "resources": {"requests": {"cpu": "200m"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
     wait::until("two other pods", || async {
@@ -177,7 +177,7 @@ async fn k12_pods_that_pod_security_refuses_are_told_before_a_member_is_deleted(
     world.wait_until_healthy("pg").await;
 }
 
-/// Turned red by: a replacement that counts twice, a missing pod without its reason.
+/// Fails if a replaced pod counts twice against the quota, or if a missing pod is reported without the reason.
 #[tokio::test]
 async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_member() {
     let world = World::new("quota").await;
@@ -232,7 +232,7 @@ async fn members_that_reach_their_node_already_go_on_and_new_ones_need_the_chart
     strict.wait_until_quiet(Duration::from_millis(500)).await;
     let after = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_eq!(before["spec"], after["spec"]);
-    // Everything but the template is still looked after.
+    // The operator still reconciles everything but the template.
     world.edit("pg", json!({"instances": 3})).await;
     world.wait_until_healthy("pg").await;
     let grown = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
@@ -271,7 +271,7 @@ async fn a_name_that_somebody_else_has_is_told_and_left_alone() {
         .await;
     assert_eq!(world.get(&world::SERVICE, "orders").await.unwrap(), was);
     operator.kill();
-    // An operator that knows nothing of the refusal finds the same.
+    // A new operator, which does not remember the refusal, comes to the same result.
     let _other = Operator::start_with(&world, defaults(), None).await;
     world.edit("pg", json!({"services": {"write": {"name": "orders-write"}}})).await;
     world.wait_until_healthy("pg").await;

@@ -1,6 +1,6 @@
-//! What called the operator may be old: the cache of a watch lags behind. Decisions rest on a fresh read.
+//! The operator decides on a fresh read, because the object from a watch's cache may be stale.
 //!
-//! Turned red by: a reconciliation of the object that the watch delivered.
+//! Fails if the operator reconciles the object that the watch delivered.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::wait;
 use crate::world::{self, World};
 
 async fn call(context: &Arc<Context>, old: &PostgresCluster) {
-    // Whatever it answers, what it did is what counts.
+    // Ignore the result: the test checks only the writes.
     let _ = reconcile(Arc::new(DeserializeGuard(Ok(old.clone()))), context.clone()).await;
 }
 
@@ -36,7 +36,7 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     operator.kill();
     let before = dump(&world).await;
 
-    // The spec of before.
+    // The cached object has an outdated spec.
     let traffic = Traffic::new(None);
     let calls = recorded_calls(&traffic).await;
     let context = context(calls.clone(), defaults());
@@ -45,7 +45,7 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     let differs = difference(&before, &dump(&world).await);
     assert!(differs.is_empty(), "an old spec was followed:\n{differs}");
 
-    // Deleted meanwhile: nothing is made, the finalizer does its part.
+    // The cluster was deleted meanwhile: the operator creates nothing and runs the finalizer.
     drop(agents);
     world.delete(&world::CLUSTER, "pg").await;
     wait::until("the end of the cluster", || async {
@@ -63,7 +63,7 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     assert_eq!(traffic.writes().len(), writes, "nothing is written for a cluster that is gone");
     assert!(world.get(&world::STATEFUL_SET, "pg").await.is_none());
 
-    // Another one of the same name: what is made belongs to it, not to the one in the cache.
+    // A new cluster has the same name: new objects must belong to it, not to the cached one.
     let other = world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
     wait::until("the StatefulSet of the other", || async {
         call(&context, &old).await;

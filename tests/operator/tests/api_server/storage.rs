@@ -1,8 +1,8 @@
-//! Volumes that grow (K13): the claims are patched, the StatefulSet is made again around pods that never stop; a class that
-//! does not allow it is told.
+//! To grow volumes, the operator patches the claims and recreates the StatefulSet without stopping its pods. It reports
+//! a storage class that does not allow expansion (K13).
 //!
-//! Turned red by: a deletion of the StatefulSet that takes its pods along, a claim template that stays as it was, a
-//! refusal of the API server that is only logged.
+//! Fails if the pods are deleted with the StatefulSet, the claim template keeps its size, or a refusal of the API
+//! server is only logged.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::operator_process::Operator;
 use crate::wait;
 use crate::world::{self, World};
 
-/// Makes a class of this namespace's own, which nobody provisions for.
+/// Creates a storage class for this namespace, without a working provisioner.
 pub(crate) async fn class(world: &World, expands: bool) -> String {
     let name = format!("{}-{}", world.namespace, if expands { "grows" } else { "stays" });
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
@@ -104,8 +104,8 @@ async fn a_class_that_does_not_allow_growth_is_told() {
         .await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
     assert_eq!(pods(&world).await, before);
-    // What cannot grow is cared for all the same: a StatefulSet that goes comes back, and so would a pod of it.
-    // It is replaced once first, since new members get the new size.
+    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet is recreated. Before that, the
+    // operator replaces the StatefulSet once, since new members get the new size.
     let set = wait::until("a claim template of the new size", || async {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();

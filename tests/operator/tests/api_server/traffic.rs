@@ -1,4 +1,4 @@
-//! What stands between an operator and the API server: a log of its writes, and the places where it can be killed or held.
+//! A layer between an operator and the API server that logs writes, and can crash or delay the operator at a write.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,7 +19,6 @@ pub(crate) struct Write {
     pub(crate) method: Method,
     /// The path below the server's address.
     pub(crate) path: String,
-    /// When.
     pub(crate) at: Instant,
 }
 
@@ -38,12 +37,12 @@ type Hook = Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>;
 #[derive(Default)]
 struct State {
     writes: Vec<Write>,
-    /// How many writes this life still has.
+    /// The number of writes left before the crash.
     left: Option<usize>,
     hook: Option<(Which, Hook)>,
 }
 
-/// The traffic of one operator. Once it crashed, nothing of it reaches the server any more and it hears nothing.
+/// The traffic of one operator. After its crash, no request reaches the server and no response comes back.
 #[derive(Clone)]
 pub(crate) struct Traffic {
     state: Arc<Mutex<State>>,
@@ -51,28 +50,26 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// One that crashes after so many writes: the last one takes place and its answer is lost.
+    /// The operator crashes after `writes` writes: the last one takes effect, but its response is lost.
     pub(crate) fn new(writes: Option<usize>) -> Self {
         let state = State { left: writes, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), crashed: watch::channel(writes == Some(0)).0 }
     }
 
-    /// All writes so far.
     pub(crate) fn writes(&self) -> Vec<Write> {
         self.state.lock().unwrap().writes.clone()
     }
 
-    /// The writes since `then`, told.
+    /// Summaries of the writes since `then`.
     pub(crate) fn since(&self, then: Instant) -> Vec<String> {
         self.writes().iter().filter(|write| write.at >= then).map(Write::summary).collect()
     }
 
-    /// Whether it crashed.
     pub(crate) fn crashed(&self) -> bool {
         *self.crashed.borrow()
     }
 
-    /// Runs `act` right before the first write for which `which` holds, which waits for it.
+    /// Delays the first write that matches `which` until `act` has run.
     pub(crate) fn before<F>(
         &self,
         which: impl Fn(&Method, &str) -> bool + Send + 'static,
@@ -89,7 +86,7 @@ impl Traffic {
         if fits { state.hook.take().map(|(_, hook)| hook) } else { None }
     }
 
-    /// Notes a write; true when it was this life's last.
+    /// Records a write. Returns true if the operator crashes after it.
     fn note(&self, method: Method, path: String) -> bool {
         let mut state = self.state.lock().unwrap();
         state.writes.push(Write { method, path, at: Instant::now() });

@@ -1,7 +1,7 @@
-//! Decides when a drill begins, how it goes and when it has ended, without any client.
+//! Decides when a drill begins, what its state is and when it has ended. Makes no API calls.
 //!
-//! A drill has no time limit: its member ends whatever stalls there, and says so. It has failed when something keeps it from going
-//! on for a while.
+//! A drill has no time limit, because its member aborts and reports a step that stalls. A drill fails when it stays
+//! blocked for too long.
 
 use std::time::Duration;
 
@@ -14,34 +14,34 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use kube::ResourceExt as _;
 
-/// How long the member may fail. It tries again meanwhile, because the store may have been away for a moment.
+/// How long the member may keep failing. It retries meanwhile, because the store may be unavailable only briefly.
 const FAILS: Duration = Duration::from_secs(120);
-/// How long the member may not run at all, since a node or a volume may have to be made for it.
+/// How long the member may take to start, since a node or a volume may have to be provisioned first.
 const HINDERED: Duration = Duration::from_secs(900);
 
-/// What is to be done for the drills of a cluster.
+/// The next step for the drills of a cluster.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    /// Nothing for this time.
+    /// There is nothing to do for this long.
     Wait(Option<Duration>),
-    /// A drill is due. This is to be written first.
+    /// A drill is due. This status must be written first.
     Begin(RestoreDrillStatus),
     /// A drill runs.
     GoOn(RunningDrill),
     /// The temporary cluster is to be deleted.
     CleanUp,
-    /// Nobody wants drills any more.
+    /// The spec no longer asks for drills, so their status is removed.
     Forget,
 }
 
-/// How a running drill is.
+/// The state of a running drill.
 #[derive(Debug, PartialEq)]
 pub(super) enum State {
-    /// Its member works.
+    /// The drill is in progress.
     Works,
-    /// Clients could connect.
+    /// The temporary cluster is ready for clients.
     Passed { restored_until: Option<Time> },
-    /// Something keeps it from going on, for which there is so much patience.
+    /// The drill is blocked, and fails if that lasts for `patience`.
     Hindered { why: String, patience: Duration },
 }
 
@@ -62,7 +62,7 @@ pub(super) fn next(cluster: &PostgresCluster, is_there: bool, now: Timestamp) ->
     if is_there {
         return Next::CleanUp;
     }
-    // The operator has refused an expression that cannot be read.
+    // The validation of the spec already reports an invalid expression.
     let Ok(cron) = drill.cron.parse::<Cron>() else { return Next::Wait(None) };
     // A cluster without backups has nothing to restore. Its status wakes the operator.
     let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
@@ -71,7 +71,7 @@ pub(super) fn next(cluster: &PostgresCluster, is_there: bool, now: Timestamp) ->
     if repository.is_none_or(|repository| repository.last_backup.is_none()) {
         return Next::Wait(None);
     }
-    // What was missed is made up for, once.
+    // One drill makes up for all missed ones.
     let before = status.last.as_ref().map(|last| last.started_at.0);
     let since = before.or_else(|| Some(cluster.creation_timestamp()?.0)).unwrap_or_default();
     if cron.last(now).is_some_and(|last| last > since) {
@@ -82,7 +82,7 @@ pub(super) fn next(cluster: &PostgresCluster, is_there: bool, now: Timestamp) ->
     Next::Wait(next)
 }
 
-/// Looks how the temporary cluster is.
+/// Derives the state of a drill from its temporary cluster.
 pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> State {
     if temporary.metadata.deletion_timestamp.is_some() {
         return State::hindered("somebody has deleted the temporary cluster".to_owned());
@@ -115,7 +115,7 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> State 
     State::hindered(format!("the pod of the temporary cluster does not run{why}"))
 }
 
-/// The status after a look at a running drill.
+/// Returns the new status of a running drill that is in `state`.
 pub(super) fn advance(
     before: RestoreDrillStatus,
     running: &RunningDrill,
@@ -149,7 +149,7 @@ pub(super) fn advance(
     RestoreDrillStatus { running: Some(running), ..before }
 }
 
-/// The API server stores no fractions.
+/// The API server stores no fractions of a second.
 fn whole_seconds(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }

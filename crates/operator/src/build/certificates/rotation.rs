@@ -35,7 +35,7 @@ pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
 
 /// Keys of the authority's Secret.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
-/// Its keys for the successor.
+/// Keys of the successor in the same Secret.
 pub(super) const NEXT: (&str, &str) = ("next.crt", "next.key");
 
 /// For each member, the digest of the certificates that it uses.
@@ -96,7 +96,7 @@ pub(super) fn rotate(
     // A Secret that a user restored may contain the same authority twice: then there is no successor.
     let next = next.filter(|next| next.fingerprint() != current.fingerprint());
     let published_at = stored.and_then(|secret| annotation(secret, PUBLISHED_AT));
-    // A time in the future comes from a wrong clock, and clients would get no end of time.
+    // Ignore a time in the future: it comes from a wrong clock and would stall the rotation.
     let published_at = published_at.and_then(|at| at.parse::<Timestamp>().ok()).filter(|at| *at <= now);
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
@@ -218,8 +218,8 @@ fn trusting_members(authorities: &Authorities) -> String {
     }
 }
 
-/// A message until when clients have time to read the bundle; `None` once that is over. The time begins with
-/// the first call.
+/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The first call
+/// starts the period.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,
@@ -256,8 +256,8 @@ pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String>
     acknowledgement_digest(&pairs)
 }
 
-/// The authorities that *every* certificate's Secret contains. While some Secrets are not written yet, the
-/// others' additions do not count.
+/// The authorities that *every* certificate's Secret contains. A new authority counts only when it has been written to
+/// all of them.
 fn published_bundle(existing: &CertificateSecrets) -> Option<Bundle> {
     let bundles = existing.leaves().into_iter().filter_map(|(_, secret)| {
         let bundle = text(secret?, "ca.crt")?;
@@ -273,7 +273,6 @@ fn annotation(secret: &Secret, name: &str) -> Option<String> {
     secret.metadata.annotations.as_ref()?.get(name).cloned()
 }
 
-/// Reads an authority from the Secret.
 fn read_authority(
     cluster: &ValidatedCluster,
     secret: &Secret,

@@ -300,7 +300,7 @@ mod tests {
         let told = held(&facts);
         assert!(told.contains("pg-2 the claim pgdata-pg-2 is still being deleted"), "{told}");
         assert!(told.contains("finalizers"), "nothing is deleted meanwhile: {told}");
-        // The claim went; the StatefulSet's controller makes the next for the pod that waits.
+        // The claim is deleted; the StatefulSet controller creates a new one for the pending pod.
         facts.members.get_mut("pg-2").unwrap().claim = None;
         assert_eq!(decide_replacement(&facts), ReplacementStep::None);
         // The new claim is not bound yet, so it is pinned nowhere.
