@@ -1,7 +1,7 @@
 //! Counts the agent's requests to the API server, and notes whether this pod's identity is refused (K11: "my pod
 //! object may be gone"). For tests, each write is also a step after which the agent can be killed.
 //!
-//! How a refused identity is renewed is [`kubernetes::client`]'s concern. Proved by the tests below.
+//! [`kubernetes::client`] renews refused credentials.
 
 use kubernetes::client::{ApiRequest, RequestObserver};
 use postgres::steps::{self, StepKind};
@@ -41,7 +41,7 @@ fn verb(word: &str) -> Verb {
     }
 }
 
-/// The kind, out of those that an agent asks for.
+/// Maps a resource to its kind, for the resources that an agent uses.
 fn kind(resource: &str) -> &'static str {
     match resource {
         "leases" => "Lease",

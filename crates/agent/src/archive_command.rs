@@ -1,7 +1,7 @@
 //! PostgreSQL's `archive_command`: asks the agent beside it to archive one file, and waits for the answer.
 //!
-//! Only the agent knows who leads and what is archived. An answer may take as long as an outage of the store: a command that
-//! fails would fill the log every minute. To stop PostgreSQL, the agent ends this program first (`postgres::archiver`).
+//! Only the agent knows the leader and what is archived. The command waits through an outage of the store, because
+//! failing would fill the log. To stop PostgreSQL, the agent ends this program first (`postgres::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -13,7 +13,7 @@ use clap::Args;
 
 /// What the agent answers when PostgreSQL may remove the file.
 pub(crate) const DONE: &str = "done";
-/// How often, and after which pauses, an agent is looked for that has just been started again.
+/// Number of connection attempts and the pause between them. The agent may be restarting.
 const TRIES: u32 = 60;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -30,7 +30,7 @@ pub struct ArchiveCommand {
 /// Returns when PostgreSQL may remove the file.
 ///
 /// # Errors
-/// The agent is away, or ended before it answered: PostgreSQL asks again.
+/// The agent is unreachable, or ended before it answered. PostgreSQL then retries.
 pub fn archive(command: &ArchiveCommand) -> anyhow::Result<()> {
     let mut agent = connect(command)?;
     writeln!(agent, "{}", command.file).context("cannot ask the agent")?;

@@ -28,7 +28,7 @@ pub enum Mode {
     /// PostgreSQL's `archive_command`.
     #[command(hide = true)]
     Archive(archive_command::ArchiveCommand),
-    /// Prints the cluster's record as this member last saw it, as a Lease to create where the cluster's own was deleted.
+    /// Prints the record as this member last saw it, as a Lease that can replace the cluster's deleted one.
     Record(Box<Config>),
 }
 
@@ -36,7 +36,7 @@ impl Cli {
     /// Runs the mode to its end.
     ///
     /// # Errors
-    /// What ended it.
+    /// The error that ended the mode.
     pub fn run(self) -> anyhow::Result<()> {
         match self.mode {
             Mode::Install(install) => {

@@ -1,4 +1,4 @@
-//! The one clock of the agent: `CLOCK_BOOTTIME`, which goes on through suspension (§5).
+//! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
 //! Its instants are never compared between machines; every deadline counts from *before* a request was sent.
 
@@ -7,7 +7,6 @@ use std::time::Duration;
 use ha::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Now.
 pub fn now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);

@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 /// How often the agent sends a heartbeat.
 pub const BEAT: Duration = Duration::from_millis(200);
 
-/// Silence of the agent after which every process of Postgres is killed (§5).
+/// If the agent is silent for this long, the supervisor kills every PostgreSQL process (§5).
 pub const SILENCE: Duration = Duration::from_secs(2);
 
 /// The longest packet either side sends or takes.
 pub const MAX_PACKET: usize = 64 * 1024;
 
-/// How Postgres is to be started. Its environment is [`postgres::environment::server_environment`] of the supervisor's own: the variables
-/// of a container may be larger than a packet.
+/// How Postgres is to be started. Its environment is [`postgres::environment::server_environment`] of the supervisor's
+/// own: the variables of a container may be larger than a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StartCommand {
@@ -28,7 +28,7 @@ pub struct StartCommand {
     pub program: PathBuf,
     /// Its arguments, without the program.
     pub args: Vec<String>,
-    /// PGDATA: the working directory, as every process of Postgres has it, by which left-overs are recognised.
+    /// PGDATA. Every PostgreSQL process has this working directory, which identifies leftover processes.
     pub cwd: PathBuf,
 }
 
@@ -46,9 +46,9 @@ pub enum PostmasterSignal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Exit {
-    /// By itself, with this status.
+    /// The process exited with this status.
     Code(i32),
-    /// By this signal.
+    /// This signal killed the process.
     Signal(i32),
 }
 
@@ -65,9 +65,9 @@ impl std::fmt::Display for Exit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "say")]
 pub enum ToSupervisor {
-    /// The driver has made progress lately. `at` is when it was sent, so that a delayed reader judges fairly.
+    /// The driver has made progress recently. `at` is the send time, so a late read does not make it look newer.
     Heartbeat {
-        /// Counts from 1 in each life of the agent.
+        /// Counts from 1 in each agent process.
         seq: u64,
         /// The sender's boot-time clock, which both share.
         at: Instant,
@@ -76,15 +76,15 @@ pub enum ToSupervisor {
     Start(StartCommand),
     /// SIGKILL every process of Postgres; answered by `AllGone`, even when there was none.
     Kill {
-        /// Grows; the answer names it, so that an older `AllGone` under way is not taken for it.
+        /// Increases with each request. The answer repeats it, so that an older `AllGone` can be ignored.
         nonce: u64,
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// This agent's lease in the record counts from here, before the write that renewed it was sent. The supervisor
-    /// keeps it for the next agent, which finds a PostgreSQL that still leads by this lease.
+    /// The start of this agent's lease: the time just before it sent the renewal. The supervisor keeps it for a
+    /// restarted agent, whose PostgreSQL may still be primary under this lease.
     LeaseFrom {
-        /// By the boot-time clock, which all lives share.
+        /// By the boot-time clock, which all agent processes share.
         at: Instant,
     },
     /// The switchover is done: kill what is left and end the container.
@@ -95,20 +95,20 @@ pub enum ToSupervisor {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "say")]
 pub enum ToAgent {
-    /// The first packet of every life of the agent.
+    /// The first packet that each agent process receives.
     #[serde(rename_all = "camelCase")]
     Hello {
         /// Random per start of the supervisor (K3).
         boot: Boot,
         /// The volume's lock is held.
         holds_lock: bool,
-        /// A postmaster from an earlier life of the agent.
+        /// A postmaster that an earlier agent process started.
         postmaster: Option<u32>,
         /// Processes of Postgres without a postmaster are still being killed.
         ending: bool,
         /// SIGTERM has arrived already.
         terminating: bool,
-        /// From when the lease of an earlier life of the agent counts.
+        /// The start of the lease that an earlier agent process held.
         lease_from: Option<Instant>,
     },
     /// The volume's lock was obtained later.
@@ -118,9 +118,9 @@ pub enum ToAgent {
         /// The postmaster.
         pid: u32,
     },
-    /// It was not started.
+    /// PostgreSQL was not started.
     Refused { why: String },
-    /// The postmaster ended; what it left behind is being killed (P7).
+    /// The postmaster ended; its remaining processes are being killed (P7).
     Exited {
         /// The postmaster.
         pid: u32,

@@ -24,18 +24,18 @@ pub struct Install {
     /// The directory for pgBackRest, which the cluster's backups need.
     #[arg(long)]
     pub pgbackrest: Option<PathBuf>,
-    /// The `nsswitch.conf` to write for it.
+    /// The `nsswitch.conf` to write for pgBackRest.
     #[arg(long)]
     pub nsswitch: Option<PathBuf>,
 }
 
-/// Hosts are looked up in `/etc/hosts` and by DNS, users in `/etc/passwd`. Any other word would load a module of the image.
+/// Uses only files and DNS. Any other source would load an NSS module from the image.
 const NSSWITCH: &str = "passwd: files\ngroup: files\nhosts: files dns\n";
 
-/// Copies this executable and writes both files, each whole or not at all.
+/// Copies this executable and writes both files, each atomically.
 ///
 /// # Errors
-/// Any of it failed; running it again is safe.
+/// A file could not be copied or written. Running the command again is safe.
 pub fn install(install: &Install) -> anyhow::Result<()> {
     let to = install.to.join("matriarch-agent");
     let copy = || {
@@ -62,7 +62,7 @@ pub fn install(install: &Install) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies the files of a directory that has no others in it.
+/// Copies the files of a directory that has no subdirectories.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -73,7 +73,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The first entry for a number wins, so ours comes first; root stays known by name.
+/// The first entry for a UID wins, so ours comes first. The name `root` still resolves.
 fn passwd(uid: u32, gid: u32) -> String {
     let mut text = format!("postgres:x:{uid}:{gid}:PostgreSQL:/tmp:/sbin/nologin\n");
     if uid != 0 {

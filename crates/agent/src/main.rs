@@ -8,7 +8,7 @@ fn main() -> ExitCode {
     match agent::cli::Cli::parse().run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The one line a person sees, whether or not logging was set up.
+            // Write directly to standard error, because logging may not be set up.
             let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("error: {error:#}\n"));
             ExitCode::FAILURE
         }

@@ -27,7 +27,7 @@ const START_BOUND: Duration = Duration::from_secs(10);
 /// Postgres could not be started or stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PostmasterError {
-    /// The supervisor did not start it: something of Postgres is still there, the lock is another's, no such file.
+    /// For example, a PostgreSQL process is left, another pod holds the lock, or the binary is missing.
     #[error("the supervisor does not start PostgreSQL: {why}")]
     Refused { why: String },
     /// The supervisor did not answer in time.
@@ -36,7 +36,7 @@ pub enum PostmasterError {
         /// The bound.
         bound: Duration,
     },
-    /// The control channel is closed: PID 1 is gone, and this process follows.
+    /// The control channel is closed: PID 1 is gone, and this process is about to end, too.
     #[error("the supervisor is gone")]
     SupervisorGone,
 }
@@ -134,7 +134,7 @@ impl Postmaster {
     /// Starts Postgres. Refused while any process of it is left.
     ///
     /// # Errors
-    /// [`PostmasterError`]; after `Silent` the state tells whether it started later.
+    /// [`PostmasterError`]. After `Silent`, the state shows whether PostgreSQL started later.
     pub async fn start(&self, command: StartCommand) -> Result<u32, PostmasterError> {
         let _one_at_a_time = self.inner.starting.lock().await;
         let mut refused = self.inner.refused.clone();
@@ -206,18 +206,17 @@ impl Postmaster {
         self.send(&ToSupervisor::Finished)
     }
 
-    /// Stores with the supervisor, for the next life of this process, from when its lease counts
-    /// ([`ha::Memory::lease_from`]).
+    /// Stores the start of the lease with the supervisor, for a restarted agent ([`ha::Memory::lease_from`]).
     pub fn keep_lease(&self, from: Instant) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::LeaseFrom { at: from })
     }
 
-    /// What an earlier life of this process has stored by [`Self::keep_lease`].
+    /// The start of the lease that an earlier agent process stored with [`Self::keep_lease`].
     pub fn kept_lease(&self) -> Option<Instant> {
         self.inner.lease_from
     }
 
-    /// What the supervisor last said.
+    /// The state that the supervisor last reported.
     pub fn current_state(&self) -> PostmasterState {
         *self.inner.state.borrow()
     }

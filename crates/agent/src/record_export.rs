@@ -51,7 +51,7 @@ mod tests {
     fn what_is_printed_is_read_as_the_same_record_under_any_uid() {
         let mut record = crate::driver::fixtures::record(1, 7);
         record.lease_uid = Some("of the deleted one".to_owned());
-        // Beyond what a double holds: tools that go by those would change it.
+        // A double cannot hold this number, so tools that parse JSON numbers as doubles would change it.
         record.system_identifier = Some(7_710_892_149_182_922_774);
         let mut lease = lease("pg", "shop", &record).unwrap();
         lease.metadata.uid = Some("of the new one".to_owned());

@@ -50,7 +50,7 @@ const REPEAT: Duration = Duration::from_secs(10);
 /// Runs until the pod ends.
 ///
 /// # Errors
-/// Only what keeps it from starting: no pipes, no signal handlers.
+/// Only at startup, if pipes or signal handlers cannot be set up.
 pub fn run(config: SupervisorConfig) -> io::Result<()> {
     let mut supervisor = Supervisor::new(config)?;
     supervisor.run_loop();
@@ -74,7 +74,7 @@ struct Supervisor {
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
     mark: Option<ServerMark>,
-    /// From when the agent's lease counts, as the agent has reported.
+    /// The start of the agent's lease, as the agent reported it.
     lease_from: Option<Instant>,
     /// The last `Kill` to be answered.
     nonce: u64,
@@ -161,7 +161,7 @@ impl Supervisor {
             self.sweeping.then(|| now.after(Duration::from_millis(20))),
         ];
         let due = dues.into_iter().flatten().min().map_or(TURN, |due| due.since(now));
-        // What is overdue waits for something else: do not spin.
+        // Overdue work may be blocked on something else, so wait at least 1 ms to avoid spinning.
         let due = due.clamp(Duration::from_millis(1), TURN);
         let timeout = Timespec {
             tv_sec: i64::try_from(due.as_secs()).unwrap_or(1),
@@ -211,7 +211,7 @@ impl Supervisor {
                 _ => continue,
             };
             if Some(pid) == self.agent.pid() {
-                // Its last messages still count.
+                // Handle the messages that the agent sent before it ended.
                 self.handle_agent_messages();
                 self.agent.ended();
                 self.sweeping = true;

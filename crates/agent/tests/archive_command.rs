@@ -1,4 +1,4 @@
-//! PostgreSQL is told that a file is archived only when the agent says so.
+//! `archive_command` succeeds only when the agent confirms the file.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// P26.
+/// initdb and libpq need a passwd entry for the pod's UID (P26).
 #[test]
 fn the_binary_and_names_for_its_user_are_put_in_place() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
-//! The supervisor as it runs: the real binary (as a sub-reaper instead of PID 1), a scripted agent, and processes that
-//! behave like Postgres's at their worst: sessions of their own, orphans, deafness.
+//! Tests the real supervisor binary (as a sub-reaper instead of PID 1) with a scripted agent. Fake PostgreSQL processes
+//! behave as badly as possible: they start their own sessions, leave orphans and ignore signals.
 //!
-//! The scripted agent is this very test binary: the supervisor starts it with the argument `run`, which the test
-//! framework takes for a part of tests' names: no other test of this file may have it in its name.
+//! The scripted agent is this test binary. The supervisor starts it with the argument `run`, which the test harness
+//! treats as a name filter. So no other test in this file may have `run` in its name.
 
 #![expect(clippy::unwrap_used, reason = "what surrounds the tests may fail them too")]
 
@@ -36,7 +36,7 @@ while :; do sleep 0.1; done
 
 // ---- the scripted agent ----
 
-/// Not a test by itself: see above.
+/// The scripted agent, not a test: see the module's comment.
 #[test]
 fn run() {
     let Ok(scene) = std::env::var("SCENE") else { return };
@@ -118,7 +118,7 @@ async fn play(scene: &str) {
     }
 }
 
-/// Whole or not at all, for a reader that looks all the time.
+/// Writes the file atomically, because the test polls it.
 fn leave(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();
@@ -156,7 +156,7 @@ struct Stage {
 
 impl Member {
     fn start(stage: Stage) -> Self {
-        // Tests that start one another without end do worse than fail.
+        // Abort, or tests would start one another without end.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();
@@ -174,7 +174,7 @@ impl Member {
         let mut agent = stage.agent.map_or_else(|| std::env::current_exe().unwrap(), PathBuf::from);
         let mut supervisor = PathBuf::from(env!("CARGO_BIN_EXE_matriarch-agent"));
         if stage.user.is_some() {
-            // Another user may not look into the directory of the build.
+            // Another user may have no access to the build directory.
             for (program, name) in [(&mut agent, "agent"), (&mut supervisor, "supervisor")] {
                 fs::copy(&program, dir.join(name)).unwrap();
                 *program = dir.join(name);
@@ -301,7 +301,7 @@ const SILENT: &str = "the agent is silent: every process of Postgres is killed";
 
 // ---- the tests ----
 
-/// §5: a frozen agent; P7: backends in sessions of their own, orphans; K8: the supervisor goes on.
+/// Backends in their own sessions and orphans are killed, too, and the supervisor keeps running (§5, P7, K8).
 #[test]
 fn a_frozen_agent_costs_every_process_of_postgres_its_life() {
     let member = Member::start(Stage { scene: "freeze", ..Stage::default() });
@@ -384,7 +384,7 @@ fn orphans_are_reaped() {
     member.eventually("it is gone altogether", SECOND, |_| !Path::new(&format!("/proc/{orphan}")).exists());
 }
 
-/// P7: what a dead postmaster leaves is killed, and the agent learns how it ended.
+/// The remaining processes are killed, and the agent learns how the postmaster ended (P7).
 #[test]
 fn a_dead_postmaster_takes_all_with_it() {
     let member = Member::start(Stage { scene: "steady", ..Stage::default() });
@@ -396,7 +396,7 @@ fn a_dead_postmaster_takes_all_with_it() {
     assert_eq!(member.said("the agent starts"), 1);
 }
 
-/// K7, K8.
+/// The liveness probe succeeds while the agent is in a crash loop (K7, K8).
 #[test]
 fn it_answers_while_everything_is_dead_and_paces_the_agent() {
     let member = Member::start(Stage { scene: "", agent: Some("/bin/false"), ..Stage::default() });
@@ -410,7 +410,7 @@ fn it_answers_while_everything_is_dead_and_paces_the_agent() {
     assert!((3..8).contains(&starts), "{starts} starts in two seconds");
 }
 
-/// K7: the kubelet waits one second for an answer, and any pod may connect.
+/// The kubelet waits one second for an answer, and any pod may connect (K7).
 #[test]
 fn the_kubelet_is_answered_at_once_however_many_idle_connections_came_before() {
     let member = Member::start(Stage { scene: "", agent: Some("/bin/false"), ..Stage::default() });
@@ -495,7 +495,7 @@ fn the_log_of_postgres_becomes_json_with_whole_messages() {
     assert_eq!(line["timestamp"], "2023-11-14T22:13:20.123000Z");
 }
 
-/// S6: the runtime's process of this container has died; what the kubelet starts in its place needs the volume's lock.
+/// When the container's runtime process dies, the replacement container needs the volume's lock (S6).
 #[test]
 fn an_orphaned_container_ends_and_leaves_the_lock() {
     let mut member = Member::start(Stage { scene: "steady", unread: true, ..Stage::default() });
@@ -537,7 +537,7 @@ fn servers(program: &Path, pgdata: &Path) -> Vec<(u32, String)> {
     ours.map(|number| (number, session(number))).collect()
 }
 
-/// The real thing: a server with sessions at work, none of which is in the postmaster's session.
+/// Uses a real server with busy backends, none of which is in the postmaster's process session.
 #[test]
 fn a_real_postgres_dies_whole_with_its_frozen_agent() {
     let Some(bin) = fs::read_dir("/usr/lib/postgresql").ok().and_then(|versions| {
@@ -546,7 +546,7 @@ fn a_real_postgres_dies_whole_with_its_frozen_agent() {
         eprintln!("skipped: there is no PostgreSQL on this machine");
         return;
     };
-    // It refuses to be root.
+    // PostgreSQL refuses to run as root.
     let user = rustix::process::geteuid().is_root().then_some(65534);
     let keep = tempfile::tempdir().unwrap();
     let (dir, pgdata) = (keep.path().to_owned(), keep.path().join("pgdata"));
@@ -580,7 +580,7 @@ fn a_real_postgres_dies_whole_with_its_frozen_agent() {
         distinct.len() >= 14
     });
 
-    // What the scripted agent waits for; they are no processes.
+    // The scripted agent waits for three PIDs. These are dummies.
     fs::write(dir.join("pids"), "0\n0\n0\n").unwrap();
     member.eventually("it is silent", 10 * SECOND, |m| m.said(SILENT) == 1);
     let began = Instant::now();

@@ -3,7 +3,7 @@
 //! The full text has warnings, retries and whole HTTP requests. They differ at each attempt, so a condition that quoted
 //! them would change all the time.
 
-/// The first line of the error, the line with its cause if that is another one, and the store's own name for it.
+/// Joins the error's first line, the line with its cause if there is one, and the store's error code.
 pub(crate) fn summarise(text: &str) -> String {
     let text = text.find("ERROR: [").map_or(text, |start| &text[start..]);
     let mut lines =
@@ -13,7 +13,7 @@ pub(crate) fn summarise(text: &str) -> String {
     let has_cause =
         |line: &str| ["unable to load", "valid repository", "error(s)"].iter().any(|it| line.contains(it));
     let cause = lines.find(|line| !has_cause(line)).filter(|_| has_cause(first)).map(|line| {
-        // With a wrong key, the rest of the line is what that key has made of the file.
+        // With a wrong key, the rest of the line is wrongly decrypted file content.
         let is_garbled = ["FormatError", "CryptoError"].iter().any(|kind| line.contains(kind));
         if is_garbled { UNDECRYPTABLE } else { without_code(line.trim_start_matches("repo1: ")) }
     });
@@ -21,7 +21,7 @@ pub(crate) fn summarise(text: &str) -> String {
     [Some(first), cause, code].into_iter().flatten().collect::<Vec<_>>().join(": ")
 }
 
-/// The cause of an error that a wrong key explains.
+/// The cause that is reported when the key appears to be wrong.
 pub(crate) const UNDECRYPTABLE: &str = "it cannot be decrypted";
 
 /// Removes `ERROR: [039]: ` or `[ProtocolError] `.

@@ -1,4 +1,4 @@
-//! What a repository holds, as `pgbackrest info --output=json` says it. Nothing else of its state is ever read.
+//! The contents of a repository, from `pgbackrest info --output=json`. No other state of it is ever read.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use crate::error_text::summarise;
 use crate::repository::Kind;
 
-/// What the repository has of one cluster.
+/// The backups and archived WAL of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Info {
     /// The archived WAL, a range for each version of PostgreSQL, oldest first.
@@ -32,10 +32,10 @@ pub struct Archive {
 pub struct Backup {
     /// Its name, such as `20261224-150150F`.
     pub label: String,
-    /// How much it copied.
+    /// Full, differential or incremental.
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// The WAL that is needed to restore it and nothing more.
+    /// The minimum range of WAL segments that a restore needs.
     pub archive: Range,
     /// When it began and ended, in seconds since 1970.
     pub timestamp: Timestamps,
@@ -46,9 +46,9 @@ pub struct Backup {
     pub error: Option<bool>,
     /// How large it is.
     pub info: Sizes,
-    /// What made it.
+    /// The pgBackRest version that made the backup.
     pub backrest: Version,
-    /// What the caller of [`crate::PgBackRest::back_up`] wrote to it.
+    /// The annotations that were passed to [`crate::PgBackRest::back_up`].
     #[serde(default)]
     pub annotation: Option<BTreeMap<String, String>>,
 }
@@ -85,11 +85,11 @@ pub struct LsnRange {
 pub struct Sizes {
     /// Bytes of the database.
     pub size: u64,
-    /// What it takes in the repository.
+    /// The size in the repository.
     pub repository: Stored,
 }
 
-/// What a backup takes in the repository.
+/// The size of a backup in the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Stored {
     /// Bytes that no earlier backup had stored.
@@ -114,7 +114,7 @@ pub(crate) struct Answer {
     status: Activity,
 }
 
-/// What runs on this machine.
+/// The pgBackRest operations that run on this machine.
 #[derive(Debug, Default, Deserialize)]
 struct Activity {
     #[serde(default)]
@@ -145,13 +145,13 @@ struct Status {
     message: String,
 }
 
-/// The repository could not be read. pgBackRest calls that a success.
+/// The status code of an unreadable repository. pgBackRest still exits successfully.
 const UNREADABLE: u32 = 99;
 
 impl Answer {
     /// Reads the answer, which has one entry because one stanza was asked for.
     pub(crate) fn parse(answer: &[u8]) -> Result<Self, serde_json::Error> {
-        // With a wrong key, its message quotes what that made of a file.
+        // With a wrong key, the message quotes wrongly decrypted bytes, which may not be valid in JSON.
         let text = String::from_utf8_lossy(answer).replace(char::is_control, " ");
         let stanzas: Vec<Self> = serde_json::from_str(&text)?;
         Ok(stanzas.into_iter().next().unwrap_or_default())
@@ -164,7 +164,7 @@ impl Answer {
         Some(u8::try_from(percent).unwrap_or(100).min(100))
     }
 
-    /// What the repository holds, or why nobody knows.
+    /// Returns the repository's contents, or why it is unreadable.
     pub(crate) fn judge(self) -> Result<Info, String> {
         let unreadable = self.repo.iter().find(|repository| repository.status.code == UNREADABLE);
         let Some(unreadable) = unreadable else { return Ok(self.info) };

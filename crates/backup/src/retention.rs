@@ -1,4 +1,4 @@
-//! Which backups are not needed any more. pgBackRest knows one rule at a time, and here each of two keeps a backup.
+//! Finds expired backups. pgBackRest applies only one retention rule; here either of two rules can keep a backup.
 
 use crate::info::{Backup, Info};
 use crate::repository::Kind;
@@ -6,18 +6,18 @@ use crate::repository::Kind;
 /// Seconds.
 const DAY: i64 = 24 * 3600;
 
-/// How long backups stay. The last full one always does.
+/// How long backups are kept. The last full backup is always kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// So many full backups stay, and whatever depends on them.
+    /// Keep this many full backups, and the backups that depend on them.
     pub full: u32,
-    /// What a restore to any moment of so many days needs stays.
+    /// Keep the backups needed to restore to any moment within this many days.
     pub days: u32,
 }
 
 impl Retention {
-    /// The names of full backups that no rule keeps, oldest first. A damaged one goes with its neighbours, but never counts as one
-    /// that is kept. `now`: seconds since 1970.
+    /// The names of the full backups that no rule keeps, oldest first. A damaged backup expires like any other, but
+    /// never counts towards a rule. `now`: seconds since 1970.
     pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
         let begin = now.saturating_sub(DAY.saturating_mul(self.days.into()));
         let (mut kept, mut reaches_back) = (0, false);
@@ -27,7 +27,7 @@ impl Retention {
                 expired.push(&full.label);
             } else if full.error != Some(true) {
                 kept += 1;
-                // A restore to the first of these days begins with a backup from before it.
+                // A restore to the start of the period needs a backup that ended before it.
                 reaches_back = full.timestamp.stop <= begin;
             }
         }
@@ -50,7 +50,7 @@ mod tests {
 
     const NOW: i64 = 100 * DAY;
 
-    /// Each with its age in days and whether it is damaged. An incremental one follows each.
+    /// Builds full backups from (age in days, damaged). An incremental backup follows each.
     fn repository(full: &[(i64, bool)]) -> Info {
         let backup = |kind: Kind, age: i64, damaged: bool| Backup {
             label: format!("{age}{kind:?}"),

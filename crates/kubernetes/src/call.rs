@@ -236,7 +236,7 @@ mod tests {
         calls.get::<Secret>("shop", "pg").await.unwrap_err().class()
     }
 
-    /// §2: only a fresh read proves anything.
+    /// Only a fresh read proves anything (§2).
     #[tokio::test(start_paused = true)]
     async fn inconclusive_answers_are_unknown() {
         for code in [429, 500, 502, 503, 504, 410] {

@@ -1,5 +1,5 @@
-//! Conditions whose `lastTransitionTime` changes only together with their status. If every write changed it, each write
-//! would cause a watch event, and that another write.
+//! Conditions whose `lastTransitionTime` changes only with their status. Otherwise each write would cause a watch
+//! event, which would cause another write.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};

@@ -88,7 +88,7 @@ mod tests {
     use serde_json::json;
     use std::time::Duration;
 
-    /// The UID goes with every label.
+    /// Every label patch includes the pod's UID.
     #[tokio::test]
     async fn k18_a_label_is_for_one_pod_only() {
         let (client, log) = api_server(|asked| {

@@ -48,9 +48,7 @@ pub enum Leadership {
     },
     /// It must end its work now, before the deadline.
     Ending {
-        /// The deadline.
         until: Instant,
-        /// The epoch.
         epoch: u64,
     },
 }
@@ -130,7 +128,7 @@ impl ElectionView {
 /// A command to a running election.
 #[derive(Debug)]
 pub enum ElectionCommand {
-    /// End the own term in favour of the named candidate, or of the best one.
+    /// End this process's term in favour of the named candidate, or of the best one.
     StepDown {
         /// The name or the identity of the next leader.
         to: Option<String>,
@@ -358,8 +356,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // If the known Lease is another version than the decision was made on, the state machine has to read it
-                // again.
+                // If the decision was made on another version than the known Lease, the state machine has to read the
+                // Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));

@@ -90,8 +90,8 @@ impl Calls {
         }
     }
 
-    /// Finds the node with this host label, whose value need not be the node's name. It is `Missing` only if no node has
-    /// the label and no node has that name.
+    /// Finds the node with this host label, whose value need not be the node's name. It is `Missing` only if no node
+    /// has the label and no node has that name.
     pub async fn get_node_by_host(&self, host: &VolumeHost) -> NodeLookup {
         let VolumeHost { label, name: host } = host;
         let params = ListParams {
@@ -176,7 +176,7 @@ mod tests {
         VolumeHost { label: label.to_owned(), name: name.to_owned() }
     }
 
-    /// What is seen of the host `h` when the list, and then the read by name, are answered so.
+    /// Looks up the host `h`, with these answers to the list and to the read by name.
     async fn host_seen(list: Answer, by_name: Answer) -> NodeLookup {
         let (client, log) =
             api_server(

@@ -1,4 +1,4 @@
-//! Reads what Kubernetes has warned of in Events: why it cannot create a pod, or mount its volumes.
+//! Reads Kubernetes' warning Events, such as why it cannot create a pod or mount its volumes.
 
 use std::cmp::Reverse;
 
@@ -9,8 +9,8 @@ use kube::{Api, api::ListParams};
 use crate::call::{CallError, Calls};
 
 impl Calls {
-    /// The warnings about the object with this UID that have one of these reasons, the newest first: when each was
-    /// given last, and its text.
+    /// Returns the last time and the text of each warning with one of these reasons about the object with this UID,
+    /// newest first.
     pub async fn warnings_about(
         &self,
         namespace: &str,

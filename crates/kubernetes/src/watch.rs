@@ -340,7 +340,7 @@ mod tests {
         );
     }
 
-    /// Errors are a problem, never an absence.
+    /// An error is reported as a problem, never as a missing object.
     #[tokio::test(start_paused = true)]
     async fn errors_keep_the_last_state_and_say_what_is_wrong() {
         let (client, _) = api_server(|asked| {
@@ -376,7 +376,6 @@ mod tests {
         until(&watch, says("new")).await;
     }
 
-    /// A server that is never heard leaves everything unknown.
     #[tokio::test(start_paused = true)]
     async fn silence_is_unknown() {
         let (client, _) = api_server(|_| Answer::Silence);

@@ -1,4 +1,4 @@
-//! Leases and slices of released versions are read, and today's Leases are such that those versions read them.
+//! This version reads the Leases and slices of released versions, and writes Leases that those versions can read.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -18,7 +18,7 @@ fn records() {
         let lease: Lease = read(&sample);
         match RecordRead::of(lease.clone()) {
             RecordRead::Known(snapshot) => {
-                // Agents take a record whose mirror in the spec differs for one that was tampered with.
+                // Agents treat a record as tampered with if its mirror in the spec differs.
                 let spec = build_lease(lease.metadata, snapshot.record()).unwrap().spec.unwrap();
                 let released = lease.spec.unwrap();
                 assert_eq!(spec.holder_identity, released.holder_identity, "{}", sample.display());

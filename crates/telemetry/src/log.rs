@@ -10,7 +10,7 @@ use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
 /// The environment variables with the filter. The first one that is set applies.
 pub const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
-/// The filter if no variable is set. Of libraries, it shows only warnings.
+/// The filter if no variable is set. It limits libraries to warnings and errors.
 pub const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
 
 /// A subscriber was already installed in this process.

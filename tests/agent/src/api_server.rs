@@ -20,7 +20,6 @@ use tokio::sync::watch;
 /// The server. Cheap to clone; ends with the runtime.
 #[derive(Clone)]
 pub struct ApiServer {
-    /// Where it listens.
     pub at: SocketAddr,
     store: Arc<Store>,
 }
@@ -56,7 +55,6 @@ struct Request<'a> {
 }
 
 impl ApiServer {
-    /// Starts the server.
     pub async fn start(at: SocketAddr) -> Self {
         let listener = tokio::net::TcpListener::bind(at).await.unwrap();
         let store = Arc::new(Store { state: Mutex::new(Content::default()), version: watch::Sender::new(0) });
@@ -66,7 +64,6 @@ impl ApiServer {
         this
     }
 
-    /// The object as it is.
     pub fn get(&self, resource: &str, name: &str) -> Option<Value> {
         let content = self.store.state.lock().unwrap();
         content.objects.get(&(resource.to_owned(), name.to_owned())).cloned()
@@ -265,7 +262,7 @@ fn name_of(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
 }
 
-/// What changed in the record, to recognize the step.
+/// The fields of the record that changed. They identify the step.
 fn changed(there: &Value, new: &Value) -> String {
     let record = |of: &Value| -> Value {
         let text = of["metadata"]["annotations"][kubernetes::record::RECORD_ANNOTATION].as_str();

@@ -1,8 +1,8 @@
 //! A member that was down while the certificate authority was replaced recovers by itself, and no private key is on a
 //! data volume.
 //!
-//! Turned red by: an agent that goes on with the certificates that it kept, a server that is not told of new ones, a copy of
-//! a key beside PGDATA.
+//! Fails if an agent keeps using its old certificates, if the server does not reload new ones, or if a key is copied
+//! beside PGDATA.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
 
     cluster.member("pg-1").kill();
     until("a leader alone", || leads(cluster, "pg-0", None)).await?;
-    // All others trust only the new authority, without a time in which they trusted both.
+    // The other members switch to the new authority at once, without a period of trusting both.
     objects::put_certificates(&cluster.api);
     for kind in ["server", "client", "peer"] {
         until("the leader's new certificates", || shows(cluster, "pg-0", kind)).await?;

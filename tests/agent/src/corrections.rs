@@ -1,9 +1,9 @@
 //! As long as there is no data, every mistake in the settings is reported with the message of PostgreSQL, and an edit
 //! is enough to correct it.
 //!
-//! Each case is a cluster whose settings are wrong from the start. Turned red by: an error that only the log has, an
-//! epoch that grows with every attempt, a directory that keeps the first settings, a member that cannot be cloned
-//! because it had tried, too.
+//! Each case is a cluster whose settings are wrong from the start. Fails if an error appears only in the log, if the
+//! epoch grows with every attempt, if a directory keeps the first settings, or if a member cannot be cloned after its
+//! own attempt.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use crate::objects::{CLUSTER, NAMESPACE};
 use crate::test_cluster::TestCluster;
 
-/// Bound of every wait.
+/// Timeout of every wait.
 const BOUND: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(100);
 /// The first network of these clusters on the loopback.
@@ -27,21 +27,21 @@ const NETWORKS: u8 = 200;
 /// How many clusters run at once. Each has two servers that start again and again.
 const AT_ONCE: usize = 4;
 
-/// The ConfigMap whose files a new cluster runs, in the cases where it is asked for.
+/// The ConfigMap with the init SQL, for the cases that use it.
 const FILES: &str = "files";
 
 struct Case {
     name: &'static str,
-    /// The files of [`FILES`] with the mistake and without it; none before and none after when there is no such object.
+    /// The contents of [`FILES`] before and after the correction. `None` writes no ConfigMap.
     files: [Option<Value>; 2],
     /// The mistake in the settings, as a merge patch.
     wrong: Value,
     /// The field in the status of the first member that reports it.
     field: &'static str,
-    /// Words of the message; none when the mistake corrects itself.
+    /// Part of the expected message; empty if the mistake needs no correction.
     told: &'static str,
     right: Value,
-    /// A question to the application's database, and the answer once all is well.
+    /// A query on the application's database, and its expected result after the correction.
     shows: (&'static str, &'static str),
 }
 
@@ -122,7 +122,7 @@ fn cases() -> Vec<Case> {
         Case {
             name: "SQL for a new cluster that does not end on one member",
             files: [
-                // The first member's address ends so. It has to leave its own attempt and follow the other.
+                // Only the first member's address ends in `.1`. It must abandon its attempt and follow its peer.
                 Some(json!({"a": "SELECT pg_sleep(3600) WHERE current_setting('listen_addresses') LIKE '%.1';"})),
                 None,
             ],

@@ -18,10 +18,10 @@ use crate::state;
 use crate::steps::Step;
 use crate::test_cluster::TestCluster;
 
-/// A scenario that takes longer hangs. On a busy machine agents may be silent for so long that their supervisors kill
-/// PostgreSQL, and then everything has to start again.
+/// A scenario that takes longer counts as hanging. On a busy machine, supervisors may kill PostgreSQL because their
+/// agents are silent, and then everything has to start again.
 const BOUND: Duration = Duration::from_secs(300);
-/// Between two checks.
+/// Interval between two checks.
 const LOOK: Duration = Duration::from_millis(150);
 /// How long nothing may change before the undisturbed scenario counts as finished.
 const SETTLED: Duration = Duration::from_millis(2500);
@@ -51,9 +51,9 @@ pub(crate) enum CrashScenario {
 
 #[derive(Debug)]
 pub(crate) struct ScenarioResult {
-    /// The steps of the member that it is about.
+    /// The steps of the member under test.
     pub(crate) steps: Vec<Step>,
-    /// How it ended.
+    /// The final state of the cluster.
     pub(crate) end: Value,
     /// Whether the agent was killed; false when the step never came.
     pub(crate) ended: bool,
@@ -115,7 +115,7 @@ impl CrashScenario {
     ) -> anyhow::Result<ScenarioResult> {
         let (about, ..) = self.roles();
         if self == Self::Failover {
-            // An agent that was started again has not heard the primary whom it cannot reach: it waits its time.
+            // A restarted agent has never heard the unreachable primary, so it waits the full detection time.
             cluster.apply_settings(TestSettings { detection: IMPATIENT, ..DEFAULT_SETTINGS });
             diverge(cluster).await?;
         }
@@ -136,7 +136,7 @@ impl CrashScenario {
             cluster.apply_settings(DEFAULT_SETTINGS);
             remove_wal(cluster, "pg-0").await?;
         }
-        // While it is open, a server that restarts accepts no connections (P29). It ends with its server.
+        // A restarted standby rejects connections while this transaction is open. It ends with the primary (P29).
         let _open = if self == Self::SilentSuccessor {
             cluster.apply_settings(TestSettings { detection: IMPATIENT, ..DEFAULT_SETTINGS });
             let open = many_savepoints(cluster, "pg-1").await?;
@@ -193,7 +193,7 @@ impl CrashScenario {
         Ok(())
     }
 
-    /// The other member has won, but must not acknowledge anything without the one that is down and has diverged.
+    /// Blocks writes: the new leader may acknowledge nothing without its peer, which is down and has diverged.
     async fn block(self, cluster: &TestCluster) -> anyhow::Result<()> {
         cluster.member("pg-1").start();
         self.until(cluster, "the other member's return", |record| is(record, "pg-0", Some("pg-1"))).await?;
@@ -236,7 +236,7 @@ impl CrashScenario {
         }
     }
 
-    /// Waits until another cluster is in the same state; returns whether the agent was killed.
+    /// Waits until the cluster reaches the reference state. Also returns whether the agent was killed.
     async fn ends_like(
         self,
         cluster: &TestCluster,
@@ -250,7 +250,7 @@ impl CrashScenario {
             let (ended, back) = cluster.steps.ended();
             if matches!(self, Self::Rewind | Self::BlockedWrites) {
                 let (layout, address) = (&cluster.member("pg-0").layout, cluster.member("pg-0").address);
-                // The mark is there before and after the look: such a directory is replaced, never started.
+                // Check the mark before and after connecting, because the directory may be replaced meanwhile.
                 let started = is_dirty(layout) && listens(address) && is_dirty(layout);
                 anyhow::ensure!(!started, "a directory that is half rewound was started");
             }
@@ -273,7 +273,7 @@ impl CrashScenario {
         }
     }
 
-    /// Clients are served.
+    /// Waits until the cluster acknowledges more writes.
     async fn goes_on(self, cluster: &TestCluster) -> anyhow::Result<()> {
         let (start, before) = (Instant::now(), cluster.writer.acknowledged());
         while cluster.writer.acknowledged() < before + 3 {
@@ -323,8 +323,7 @@ pub(crate) fn is(record: &Record, leader: &str, standby: Option<&str>) -> bool {
     leads && members == standby.into_iter().collect() && record.fence_xid.is_some()
 }
 
-/// Whether the member has won an election with this step. A later life of the agent never continues under the same
-/// record (P24).
+/// Whether the member won an election with this step. A restarted agent never continues under the same record (P24).
 fn is_win(step: &str) -> bool {
     step.starts_with("api: update leases pg (") && step.contains(" epoch ")
 }
@@ -334,7 +333,7 @@ fn listens(address: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(address, ports::POSTGRES).into(), LOOK).is_ok()
 }
 
-/// Writes until the server has removed all WAL that it has now: the slot of a member that is away does not keep it.
+/// Writes until the server has removed all its current WAL, despite the slot of an absent member.
 pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::Result<()> {
     const FIRST: &str = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
     const NOW: &str = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 9)";
@@ -362,8 +361,8 @@ async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<
     Ok(session)
 }
 
-/// The next start of this standby begins with what its leader does now: it has replayed a new checkpoint, and made a restart
-/// point of it.
+/// Makes the standby's next start begin at the leader's current position: the standby replays a new checkpoint and
+/// makes a restartpoint of it.
 async fn restart_from_now_on(cluster: &TestCluster, leader: &str, standby: &str) -> anyhow::Result<()> {
     let leader = Session::open(&cluster.member(leader).layout, Duration::from_secs(10)).await?;
     leader.batch("write a checkpoint", "CHECKPOINT").await?;
@@ -379,7 +378,7 @@ async fn restart_from_now_on(cluster: &TestCluster, leader: &str, standby: &str)
     Ok(())
 }
 
-/// The primary writes what no standby will ever have: the walsender is stopped meanwhile, and then dies with it.
+/// Makes the primary write WAL that no standby receives: its walsender is stopped, and later dies with the primary.
 async fn diverge(cluster: &TestCluster) -> anyhow::Result<()> {
     let bound = Duration::from_secs(10);
     let session = Session::open(&cluster.member("pg-0").layout, bound).await?;

@@ -1,7 +1,7 @@
 //! Roles and databases of resources are created by the current leader, reported in the status, and there after a
 //! failover.
 //!
-//! Turned red by: a leader that never reads the Secret, a report that does not reach the status, a role that another leader makes anew.
+//! Fails if a leader never reads the Secret, a report misses the status, or the next leader creates a role again.
 
 use std::path::Path;
 
@@ -106,7 +106,7 @@ fn reports(cluster: &TestCluster, leader: &str, wanted: &Value) -> Result<(), St
     if told == *wanted { Ok(()) } else { Err(told.to_string()) }
 }
 
-/// The status of the resource. An error while this member does not write it.
+/// Returns `status.databases`, or an error while the status does not name this leader.
 fn told(cluster: &TestCluster, leader: &str) -> Result<Value, String> {
     let resource = cluster.api.get("postgresclusters", CLUSTER).unwrap_or_default();
     let status = &resource["status"];

@@ -1,5 +1,5 @@
-//! Volumes run full: the cluster serves clients again as soon as there is space, and does not hold an election for each
-//! attempt before.
+//! When volumes fill up, the cluster does not hold an election for each failed start, and serves clients again as soon
+//! as there is space.
 //!
 //! The volume of each member is a small file system in memory. To mount it, this cluster runs in a process with its own
 //! user namespace and mount namespace.
@@ -20,7 +20,7 @@ use crate::test_cluster::TestCluster;
 
 /// The argument that starts the process in these namespaces.
 pub(crate) const INSIDE: &str = "full-inside";
-/// A volume's size at first, and what an administrator makes of it.
+/// A volume's initial size, and its size after an administrator has expanded it.
 const SMALL: &CStr = c"size=200m";
 const GROWN: &CStr = c"size=500m";
 /// Fails on a full volume, and the server survives.
@@ -28,7 +28,7 @@ const DATA: &str = "CREATE TABLE IF NOT EXISTS public.junk (x text); \
                     INSERT INTO public.junk SELECT repeat('x', 1000) FROM generate_series(1, 4000)";
 /// Ends the server on a full volume.
 const WAL: &str = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 2000000))";
-/// Holds the leader's data once, and not beside an older copy.
+/// Has room for one copy of the leader's data, but not for an older copy as well.
 const NARROW: &CStr = c"size=276m";
 const WIDE: &CStr = c"size=1g";
 /// Writes 230 MB.
@@ -37,9 +37,9 @@ const MUCH: &str = "CREATE TABLE public.much (x text);
 /// Networks of the loopback that no other cluster has.
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
-/// Bound of everything that must come.
+/// Timeout of every wait.
 const BOUND: Duration = Duration::from_secs(90);
-/// Elections are over after this time without one. PostgreSQL is started several times in it, without success.
+/// Elections count as over after this long without one. PostgreSQL fails to start several times meanwhile.
 const QUIET: Duration = Duration::from_secs(12);
 const LOOK: Duration = Duration::from_millis(100);
 

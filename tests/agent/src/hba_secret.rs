@@ -1,8 +1,8 @@
-//! `pg_hba.conf` has passwords from a Secret, also when that changes or lacks a key, and no other file of a member has
-//! them.
+//! Passwords from a Secret reach `pg_hba.conf`, even when the Secret changes or lacks a key, and appear in no other
+//! file of a member.
 //!
-//! Turned red by: a changed Secret that PostgreSQL is not told, a missing key that takes the lines in force away or keeps a new
-//! member from following, a member that configures its server without an end, a password on the data volume.
+//! Fails if PostgreSQL misses a changed Secret, if a missing key removes the active lines or keeps a new member from
+//! following, if a member reconfigures its server endlessly, or if a password is on the data volume.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::test_cluster::TestCluster;
 /// The network of this cluster on the loopback.
 const NETWORK: u8 = 224;
 const SECRET: &str = "pg-ldap";
-/// How long a member is watched that has nothing to do.
+/// How long the test observes an idle member.
 const WATCHED: Duration = Duration::from_secs(2);
 
 /// Runs this cluster; returns whether it succeeded.
@@ -43,7 +43,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     shows(cluster, "pg-0", "hunter-2").await?;
     anyhow::ensure!(look(cluster, "pg-0", loaded).await? != before, "PostgreSQL was not told");
 
-    // The lines in force stay, and a member that never had any follows all the same.
+    // With a missing key the active lines stay, and a new member that has none still becomes a standby.
     ask_for(cluster, "second-key");
     let missing = "the Secret pg-ldap has no key second-key";
     until("the missing key is told", || told(cluster, "pg-0", missing)).await?;
@@ -75,7 +75,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lines of which one takes its password from this key. Nobody logs in by it.
+/// Sets `hba` lines, one of which takes its password from this key. No login uses that line.
 fn ask_for(cluster: &TestCluster, key: &str) {
     let ldap = format!(
         "hostssl all nobody 127.0.0.0/8 ldap ldapserver=127.0.0.1 ldapbasedn=dc=x ldapbinddn=cn=x ldapbindpasswd=$({key})"

@@ -54,7 +54,7 @@ impl Member {
         self.own.join("tls")
     }
 
-    /// The pod's UID: a container that starts again has the same.
+    /// The pod's UID, which stays the same when the container restarts.
     pub fn uid(&self) -> String {
         format!("uid-of-{}", self.name)
     }
@@ -104,7 +104,6 @@ impl Member {
         self.supervisor.lock().unwrap().as_ref().map(Child::id)
     }
 
-    /// Whether the container runs.
     pub fn runs(&self) -> bool {
         self.supervisor.lock().unwrap().is_some()
     }
@@ -138,7 +137,7 @@ impl Member {
         self.processes().into_iter().find(is_it)
     }
 
-    /// Everything whose working directory is ours.
+    /// The processes whose working directory is inside this member's directory.
     fn processes(&self) -> Vec<i32> {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -152,7 +151,7 @@ impl Member {
         self.own.join("decisions.jsonl")
     }
 
-    /// Whether the simulator makes the same decisions as the last life of the agent, and how many.
+    /// Replays the last agent process's decisions in the simulator. Reports their number, or fails if one differs.
     pub fn replay(&self) -> anyhow::Result<String> {
         let text = fs::read_to_string(self.decisions())?;
         // The last line may be half written.
@@ -160,7 +159,7 @@ impl Member {
         sim::replay::replay(&text[..whole])
     }
 
-    /// The end of what supervisor and agent said; all of it, and the server too, when asked for.
+    /// The last log lines of supervisor and agent. With `whole`, the entire log including PostgreSQL's lines.
     pub fn log(&self, whole: bool) -> String {
         let text = fs::read(self.own.join("log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -177,7 +176,7 @@ impl Drop for Member {
     }
 }
 
-/// The token says who asks.
+/// The token is the member's name, so that the API server can identify the caller.
 fn kubeconfig(name: &str, api: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: c\n\

@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 
 use crate::api_server::ApiServer;
 
-/// The cluster's name.
 pub const CLUSTER: &str = "pg";
 pub const NAMESPACE: &str = "shop";
 pub const CLUSTER_UID: &str = "uid-of-the-cluster";
@@ -61,7 +60,7 @@ pub fn create_all(api: &ApiServer, major: u16, members: &BTreeMap<String, Ipv4Ad
                 "annotations": {RECORD_ANNOTATION: record}},
             "spec": {"leaseTransitions": 0}}),
     );
-    // It fails when it runs twice on the same data.
+    // This SQL fails if it runs twice on the same data.
     let sql = json!({"once": "CREATE ROLE made_once;"});
     api.put(
         "configmaps",
@@ -86,7 +85,7 @@ fn put_pod(api: &ApiServer, name: &str, address: Ipv4Addr) {
     );
 }
 
-/// Certificates for all three purposes, by an authority that nobody knows yet.
+/// Issues the server, client and peer certificates from a new authority.
 pub fn put_certificates(api: &ApiServer) {
     let now = Timestamp::now();
     let authority = Authority::create(CLUSTER, now).unwrap();
@@ -131,9 +130,9 @@ pub fn put_secret(api: &ApiServer, name: &str, files: &[(&str, &str)]) {
 /// The settings that tests change.
 #[derive(Debug, Clone, Copy)]
 pub struct TestSettings<'a> {
-    /// Members that must hand over.
+    /// Members that must give up leadership by a switchover.
     pub away: &'a [&'a str],
-    /// Silence of a primary before the others elect.
+    /// How long a primary may be silent before its peers elect.
     pub detection: Duration,
     /// Writes wait when no other member can flush them.
     pub block: bool,
@@ -155,7 +154,7 @@ pub fn put_settings(
         .keys()
         .map(|name| (name.clone(), json!({"host": names::member_host(CLUSTER, NAMESPACE, name)})))
         .collect();
-    // Small, and clients without TLS: what they see is not about that.
+    // Keep the servers small. Clients connect without TLS, which these tests are not about.
     let postgres = json!({
         "parameters": {"shared_buffers": settings.buffers, "max_connections": "30", "max_worker_processes": "4",
             "min_wal_size": "32MB", "max_wal_size": "64MB", "wal_keep_size": "128MB",

@@ -1,7 +1,7 @@
 //! A password that was changed by SQL survives a failover, and a changed Secret is applied by the next leader.
 //!
-//! Turned red by: a new leader that applies the Secret again although nobody changed it, a Secret that changed while nobody
-//! led and is never applied, a difference that the status does not tell.
+//! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no leader is never
+//! applied, or if the status does not report a differing password.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::crash_scenarios::is;
 use crate::objects::{self, CLUSTER};
 use crate::test_cluster::TestCluster;
 
-/// Bound of a login.
+/// Timeout of a login.
 const BOUND: Duration = Duration::from_secs(10);
 /// The network of this cluster on the loopback.
 const NETWORK: u8 = 220;
@@ -93,7 +93,7 @@ fn says(cluster: &TestCluster, member: &str, text: &str) -> Result<(), String> {
     }
 }
 
-/// The status of the Secrets. None while this member does not write it.
+/// The status's `passwordsDiffer`, if any. While the status names another leader, returns a message that says so.
 fn told(cluster: &TestCluster, leader: &str) -> Option<String> {
     let resource = cluster.api.get("postgresclusters", CLUSTER).unwrap_or_default();
     let status = &resource["status"];

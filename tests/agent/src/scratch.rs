@@ -1,4 +1,4 @@
-//! A directory of this process alone, removed at its end.
+//! A temporary directory that is private to this process.
 //!
 //! No external crate does this: it would enable features of other crates, and then the measured program would differ
 //! from the product.
@@ -13,13 +13,13 @@ use jiff::Timestamp;
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Makes one here, with a name that begins so.
+    /// Creates a directory in `parent` whose name begins with `prefix`.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// The directory cannot be created.
     pub fn new_in(parent: &Path, prefix: &str) -> std::io::Result<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
-        // In a namespace of its own every run of a program has the same number.
+        // Add the time, because in its own PID namespace every run gets the same PID.
         let (process, time) = (std::process::id(), Timestamp::now().as_millisecond());
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("{prefix}{process}-{time}-{number}"));
@@ -27,7 +27,6 @@ impl Scratch {
         Ok(Self(path))
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0
     }

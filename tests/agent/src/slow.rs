@@ -42,7 +42,7 @@ pub(crate) async fn run(binaries: &Binaries, verbose: bool) -> bool {
     }
 }
 
-/// A standby that recovers for long when it starts with new parameters keeps them.
+/// A standby keeps its new parameters even if its first start with them needs a long recovery.
 async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
     cluster.apply_settings(TestSettings { buffers: "24MB", ..DEFAULT_SETTINGS });
@@ -51,11 +51,11 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
         std::fs::read_to_string(&accepted).is_ok_and(|it| it.contains("24MB")).then_some(())
     })
     .await?;
-    // Without a restartpoint meanwhile there is much to replay.
+    // Prevent restartpoints, so that there is much to replay.
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT).await?;
-    // A standby that has written pages answers only when it has replayed up to there again.
+    // A standby that has flushed pages accepts connections only after replaying up to their LSN again.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);

@@ -125,7 +125,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
 
 async fn member_state(member: &Member, promise: Option<&Promise>, record: Option<&Record>) -> Value {
     if !member.runs() {
-        // Whatever it left is the next scenario's.
+        // The next scenario checks what this member left behind.
         return "gone".into();
     }
     let (Some(promise), Some(record)) = (promise, record) else { return "no promise or no record".into() };
@@ -146,7 +146,7 @@ async fn member_state(member: &Member, promise: Option<&Promise>, record: Option
     })
 }
 
-/// What lies on the volume: nothing of a step that was not finished.
+/// The files on the volume. No unfinished step may have left any behind.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -155,7 +155,7 @@ fn files(layout: &Layout, record: &Record) -> Value {
         names.sort();
         names
     };
-    // What PostgreSQL itself makes and removes while it runs.
+    // PostgreSQL itself creates and removes these files while it runs.
     let passing = ["postmaster.pid", "postmaster.opts", "current_logfiles", "pg_internal.init"];
     let mut data = names(&layout.data());
     data.retain(|name| !passing.contains(&name.as_str()) && !name.starts_with("backup_"));
@@ -165,14 +165,14 @@ fn files(layout: &Layout, record: &Record) -> Value {
         .filter(|id| u32::from_str_radix(id, 16).is_ok_and(|id| id > record.timeline.0))
         .collect();
     let text = |name: &str| std::fs::read_to_string(layout.data().join(name)).unwrap_or_default();
-    // An agent that is ended in a hand-over may leave a primary that has to be rewound or replaced: what was kept of it stays
-    // until the user lets it go.
+    // Killing an agent in a switchover may leave a primary that has to be rewound or replaced. Its diverged data stays
+    // until the user deletes it, so ignore that.
     let mut volume = names(layout.volume());
     volume.retain(|name| name != "diverged" && !name.starts_with("pgdata.diverged"));
     json!({
         "volume": volume,
         "state": names(&layout.state_directory()),
-        // What is kept is whole.
+        // No copy of diverged WAL may be incomplete.
         "kept aside, unfinished": names(&layout.diverged_wal()).into_iter().filter(|it| it.starts_with('.')).collect::<Vec<_>>(),
         "data": data,
         "histories above the timeline": planted,
@@ -229,7 +229,7 @@ pub(crate) fn record(lease: Value) -> Option<Record> {
     }
 }
 
-/// Places and identities by the names of the members.
+/// Replaces incarnations, addresses and the cluster's directory with stable placeholders.
 fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<&str, Promise>) -> Value {
     let mut text = value.to_string();
     for member in &cluster.members {
@@ -241,15 +241,15 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // What is made for a member that is gone depends on whether it was heard since the agent's start, which is no matter:
-    // it is made again when the member is back.
+    // Ignore objects for stopped members. They exist only if the agent has heard the member since its start, and are
+    // created again when the member returns.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);
     value
 }
 
-/// Lists of members in the order of their names, not of their incarnations.
+/// Sorts lists of members by name instead of by incarnation, and drops the members in `gone`.
 fn sort_lines(value: &mut Value, gone: &[String]) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(|it| sort_lines(it, gone)),

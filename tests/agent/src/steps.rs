@@ -11,12 +11,11 @@ use serde_json::Value;
 use crate::api_server::ApiServer;
 use crate::under_test::{END, GO_ON};
 
-/// A step by its name and how often it was taken before in this scenario, from 1.
+/// One occurrence of a step in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// What was done.
     pub name: String,
-    /// How often the step had been taken, from 1.
+    /// Which occurrence of this step it is, counting from 1.
     pub nth: usize,
 }
 
@@ -37,7 +36,7 @@ struct StepLog {
     /// How often the agent of each member has started.
     lives: BTreeMap<String, usize>,
     promises: BTreeMap<String, Value>,
-    /// Everything, for the report of a failure.
+    /// The steps of all members, for the report of a failure.
     all: Vec<String>,
 }
 
@@ -46,7 +45,7 @@ struct KillOrder {
     /// When set, the agent is also killed at the first step that matches, and the scenario begins after that.
     prelude: Option<fn(&str) -> bool>,
     end_after: Option<Step>,
-    /// The number of the life in which the agent was killed.
+    /// Which of the member's agent processes was killed, as counted in `lives`.
     ended: Option<usize>,
     taken: Vec<Step>,
 }
@@ -74,7 +73,7 @@ impl Steps {
         self.0.lock().unwrap().order = Some(order);
     }
 
-    /// The steps that were taken since.
+    /// The steps taken since the scenario began.
     pub fn taken(&self) -> Vec<Step> {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
@@ -84,7 +83,7 @@ impl Steps {
         self.0.lock().unwrap().order.as_ref().is_some_and(|order| order.prelude.is_none())
     }
 
-    /// Whether the agent was ended as ordered, and lives again.
+    /// Whether the agent was killed as ordered, and whether it has restarted since.
     pub fn ended(&self) -> (bool, bool) {
         let log = self.0.lock().unwrap();
         let Some(order) = &log.order else { return (false, false) };
@@ -92,7 +91,7 @@ impl Steps {
         (order.ended.is_some(), order.ended.is_some_and(|then| lives > then))
     }
 
-    /// The last steps of everybody.
+    /// The last `count` steps of all members.
     pub fn last(&self, count: usize) -> Vec<String> {
         let log = self.0.lock().unwrap();
         log.all[log.all.len().saturating_sub(count)..].to_vec()
@@ -137,7 +136,7 @@ impl Steps {
     }
 }
 
-/// The next line; none when the agent is gone, even if it was killed within a word.
+/// The next complete line; `None` when the agent is gone, even if it was killed in the middle of a line.
 fn whole_line(words: &mut impl BufRead) -> Option<String> {
     let mut line = String::new();
     words.read_line(&mut line).ok()?;
@@ -175,7 +174,7 @@ fn step_name(
         "Supervisor" => format!("supervisor: {what}"),
         "Statement" => format!("sql: {what}"),
         "Signal" => format!("signal {what}"),
-        // Without how much there is to do.
+        // Cut off the amount of work, which varies.
         "Program" if what.contains(" says ") => what
             .split(|letter: char| letter.is_ascii_digit())
             .next()
@@ -196,7 +195,7 @@ pub fn differences(old: &Value, new: &Value) -> String {
     differ.join(" ")
 }
 
-/// Timelines, segments and times in names of files.
+/// Masks timelines, segments and times in file names.
 fn without_numbers(text: &str) -> String {
     let mut out = String::new();
     let mut run = String::new();

@@ -1,7 +1,7 @@
 //! Idle connections from other pods must not make probes fail, cause elections, or keep members out.
 //!
-//! Turned red by: a listener that accepts nothing while it is full, strangers that take the place of a member, a limit that
-//! new connections wait for.
+//! Fails if a full listener accepts nothing, if a stranger's connection evicts a member's, or if new connections have
+//! to wait for a free slot.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -24,11 +24,11 @@ use crate::test_cluster::TestCluster;
 const NETWORK: u8 = 222;
 /// Idle connections to each port of each member.
 const STRANGERS: usize = 100;
-/// For how many seconds they are watched before a member starts again.
+/// Seconds for which the test observes the cluster before it restarts a member.
 const WATCHED: usize = 60;
 /// The kubelet's period and time-out of a probe (K7).
 const SECOND: Duration = Duration::from_secs(1);
-/// A member that starts again follows within this time, strangers or not.
+/// A restarted member must follow the leader within this time, despite the idle connections.
 const RETURN: Duration = Duration::from_secs(20);
 
 /// Runs this cluster; returns whether it succeeded.
@@ -39,7 +39,7 @@ pub(crate) async fn run(binaries: &Path, major: u16) -> bool {
 }
 
 async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
-    // Members that do not hear each other elect soon.
+    // With a short detection time, members that cannot hear each other elect quickly.
     change(cluster, &json!({"failover": {"detectionMs": 2000}}));
     cluster.member("pg-0").start();
     until("the first leader", || led(cluster, None).map(drop)).await?;
@@ -47,7 +47,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     until("its standby", || led(cluster, Some("pg-1")).map(drop)).await?;
     let before = led(cluster, Some("pg-1")).map_err(anyhow::Error::msg)?;
 
-    // Dropping the set ends them.
+    // Dropping the set closes the connections.
     let mut strangers = JoinSet::new();
     for member in &cluster.members {
         for port in [ports::LIVE, ports::HTTP, ports::PEER] {
@@ -86,7 +86,7 @@ fn led(cluster: &TestCluster, standby: Option<&str>) -> Result<(Epoch, Option<Le
 async fn stay_connected(to: SocketAddr) {
     loop {
         if let Ok(mut stream) = TcpStream::connect(to).await {
-            // Only its end is awaited.
+            // Wait until the server closes the connection.
             let _ = stream.read_u8().await;
         }
         tokio::time::sleep(SECOND).await;

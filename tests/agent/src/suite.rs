@@ -15,31 +15,31 @@ use crate::steps::Step;
 use crate::test_cluster::TestCluster;
 use crate::{authority, corrections, databases, hba_secret, passwords, strangers};
 
-/// Ends the agent after each of its steps.
+/// Kills the agent after each of its steps.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// After every step; without it after so many steps of each scenario, spread evenly.
+    /// Kill after every step, instead of after `--points` evenly spread steps of each scenario.
     #[arg(long)]
     all: bool,
-    /// With `--all`: from this step on, so that it can be run in parts.
+    /// With `--all`: start at this step, so that the suite can run in parts.
     #[arg(long, default_value_t = 1)]
     from: usize,
     /// With `--all`: up to this step.
     #[arg(long)]
     to: Option<usize>,
-    /// How many steps of each scenario.
+    /// After how many steps of each scenario to kill the agent.
     #[arg(long, default_value_t = 3)]
     points: usize,
-    /// Clusters at once.
+    /// How many clusters run at once.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// After this step of every scenario that has so many, and no other.
+    /// Kill only after the step with this number, in every scenario that has it.
     #[arg(long)]
     step: Option<usize>,
-    /// Only this, without the scenarios.
+    /// Run only this test, without the crash scenarios.
     #[arg(long, value_enum)]
     only: Option<Only>,
-    /// Prints every step's name, and the last words of a member that fails.
+    /// Print every step's name, and the members' full logs after a failure.
     #[arg(long)]
     verbose: bool,
 }
@@ -47,7 +47,7 @@ struct Arguments {
 /// Further tests, each with its own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Only {
-    /// The cluster of slow work, in which nobody is ended.
+    /// Slow operations, during which no agent is killed.
     Slow,
     /// Clusters whose spec has a mistake, which an edit corrects before there is data.
     Corrections,
@@ -89,7 +89,7 @@ impl References {
         self.0.iter().all(|it| it.borrow().is_some())
     }
 
-    /// The last scenario that has so many steps.
+    /// The last scenario with at least `number` steps.
     fn last(&self, number: usize) -> Option<usize> {
         let has = |it: &watch::Sender<Option<Arc<Reference>>>| {
             it.borrow().as_ref().is_some_and(|reference| reference.steps.len() >= number)
@@ -175,7 +175,7 @@ async fn run(arguments: Arguments) -> (usize, usize) {
     }
     let (mut passed, mut failed, mut missed) = (0, 0, 0);
     while let Some(counts) = running.join_next().await {
-        // A panic of ours is a failure too.
+        // A panic in the test counts as a failure, too.
         let (more, fewer, not_taken) = counts.unwrap_or((0, 1, 0));
         passed += more;
         failed += fewer;
@@ -190,7 +190,7 @@ async fn run(arguments: Arguments) -> (usize, usize) {
         "{passed} times killed, {missed} steps never came again, {:.1} s",
         start.elapsed().as_secs_f64()
     );
-    // Some steps depend on what comes first, such as an upkeep. Most must come, or nothing is tested.
+    // Some steps, such as maintenance, depend on timing. Most must occur, or nothing is tested.
     if missed * 3 > passed {
         println!("too many steps never came");
         failed += 1;

@@ -67,12 +67,11 @@ impl TestCluster {
         self.members.iter().find(|it| it.name == name).unwrap()
     }
 
-    /// The record, if there is one.
     pub(crate) fn record(&self) -> Option<Record> {
         state::record(self.api.get("leases", &names::lease(CLUSTER))?)
     }
 
-    /// Tells the members what is wanted of them.
+    /// Writes the members' settings, as the operator does.
     pub(crate) fn apply_settings(&self, settings: TestSettings<'_>) {
         objects::put_settings(&self.api, self.major, &self.addresses, settings);
     }

@@ -31,7 +31,7 @@ pub fn main() -> ExitCode {
                 steps::set_watcher(watcher);
             }
             telemetry::init().unwrap();
-            // A kubeconfig instead of the files of a service account, which nobody may write here.
+            // Use a kubeconfig, because the test may not write the files of a service account.
             agent::run::run(*config, Origin::Infer)
         }
         mode => Cli { mode }.run(),
@@ -47,9 +47,9 @@ pub fn main() -> ExitCode {
 
 /// Programs that only read.
 const READERS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
-/// What a program says when it goes from one part of its work to the next; the rest is progress.
+/// Messages with which a program begins a new phase. Its other output only reports progress.
 const PARTS: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
-/// How the names of statements begin that change nothing. Whatever is not here counts as a step.
+/// Name prefixes of read-only statements. Every other statement counts as a step.
 const QUESTIONS: [&str; 9] =
     ["ask whether ", "count ", "find ", "list ", "look ", "name the probe", "observe ", "read ", "it is "];
 
@@ -62,7 +62,7 @@ fn watcher(kind: StepKind, what: &str) {
         }
         StepKind::Statement => begins(&QUESTIONS),
         StepKind::Supervisor => what == "heartbeat",
-        // For people, written beside everything else, and nobody waits for one.
+        // Events are not steps: they are sent in the background, and nothing waits for them.
         StepKind::Api => what.ends_with(" events"),
         StepKind::File | StepKind::Signal => false,
     };
@@ -76,7 +76,7 @@ fn watcher(kind: StepKind, what: &str) {
     });
     if asked && answer == [END] {
         kill_process(getpid(), Signal::KILL).unwrap();
-        // The signal takes effect before another instruction of ours matters.
+        // Do nothing more until the signal takes effect.
         loop {
             std::thread::park();
         }

@@ -16,7 +16,7 @@ use crate::objects::WRITE_SLICE;
 const PACE: Duration = Duration::from_millis(25);
 const BOUND: Duration = Duration::from_secs(5);
 
-/// Every attempt writes a number of its own, once.
+/// Each attempt inserts a unique number and is never retried.
 #[derive(Debug, Default)]
 struct Log {
     tried: i64,
@@ -56,7 +56,7 @@ impl Writer {
                 let insert = async { client.execute("INSERT INTO public.t VALUES ($1)", &[&number]).await };
                 match tokio::time::timeout(BOUND, insert).await {
                     Ok(Ok(_)) => drop(own.lock().unwrap().acknowledged.insert(number)),
-                    // Unknown, whatever was said: the session is not used again.
+                    // After any error the outcome is unknown, and the session is not reused.
                     _ => session = None,
                 }
             }
@@ -64,13 +64,13 @@ impl Writer {
         Self { log, task }
     }
 
-    /// How many were acknowledged so far.
+    /// The number of writes acknowledged so far.
     pub(crate) fn acknowledged(&self) -> usize {
         self.log.lock().unwrap().acknowledged.len()
     }
 
-    /// Compares the log with what is there: every acknowledged row once, no other but attempted ones, none twice. On a
-    /// standby all of it within this time.
+    /// Checks that the table has every acknowledged row, only attempted rows, and no duplicates. A standby gets
+    /// `within` to catch up.
     pub(crate) async fn judge(&self, layout: &Layout, within: Option<Duration>) -> anyhow::Result<()> {
         let expected = self.log.lock().unwrap().acknowledged.clone();
         let start = Instant::now();

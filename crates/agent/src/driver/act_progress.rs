@@ -1,7 +1,7 @@
 //! The progress of acts that take long, for people: in `/status`, in the readiness text, and in the log.
 //!
-//! A wait for PostgreSQL's own processes notes here what they have done, and learns at the same time whether they
-//! still move (`Context::server_work`). Proved by the tests below.
+//! Code that waits for PostgreSQL's processes records their progress here, and detects stalls with the same samples
+//! (`Context::sample_server_work`).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ha::Instant;
 
 use crate::clock;
 
-/// Between two lines in the log. Shorter work is not logged.
+/// Interval between log lines. Shorter work is not logged.
 const LOGGED: Duration = Duration::from_secs(10);
 
 /// The progress of the present work, if there is any.
@@ -23,10 +23,10 @@ struct NotedWork {
     what: &'static str,
     /// Bytes; only grows.
     done: u64,
-    /// Bytes in all, when anybody knows.
+    /// Total bytes, if known.
     total: Option<u64>,
     logged_at: Instant,
-    /// When it was last seen to move.
+    /// When the work last made progress.
     moved_at: Instant,
 }
 
@@ -55,12 +55,12 @@ impl ActProgress {
         }
     }
 
-    /// When the work was last seen to move.
+    /// When the work last made progress.
     pub(crate) fn moved_at(&self) -> Option<Instant> {
         self.lock().as_ref().map(|noted| noted.moved_at)
     }
 
-    /// The work is over, or was given up.
+    /// Clears the progress after the work has ended or was abandoned.
     pub(crate) fn forget(&self) {
         *self.lock() = None;
     }

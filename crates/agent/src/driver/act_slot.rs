@@ -32,7 +32,7 @@ pub(crate) enum Act {
 }
 
 impl Act {
-    /// Whether PostgreSQL runs since this act.
+    /// Whether this act starts or restarts PostgreSQL.
     pub(crate) fn starts_postgres(self) -> bool {
         use ServerActionKind::{StartPrimary, StartStandby};
         matches!(self, Self::Protocol(StartPrimary | StartStandby) | Self::Upkeep(Upkeep::Restart))
@@ -51,7 +51,7 @@ impl Act {
 #[derive(Debug, Default)]
 pub(crate) struct ActSlot {
     running: Option<RunningAct>,
-    /// When the last promotion ended, whatever came of it.
+    /// When the last promotion ended, successfully or not.
     promoted_at: Option<Instant>,
     failures: BTreeMap<Act, ActFailure>,
 }
@@ -162,7 +162,6 @@ impl ActSlot {
         })
     }
 
-    /// The running act.
     pub(crate) fn running_act(&self) -> Option<Act> {
         self.running.as_ref().map(|running| running.act)
     }
@@ -180,8 +179,8 @@ impl ActSlot {
             .map(|(act, failure)| (act.name(), failure.error.as_str()))
     }
 
-    /// Whether a probe that began at `probed_at` may show PostgreSQL as it was before the last promotion ended. Taken
-    /// for the result of that promotion, it would make the others elect again although there is a new primary.
+    /// Whether a probe that began at `probed_at` may predate the end of the last promotion. Mistaking it for the
+    /// promotion's result would make the peers elect again although there is a new primary.
     pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }

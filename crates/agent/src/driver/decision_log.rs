@@ -114,7 +114,7 @@ mod tests {
             let now = Instant::default().after(Duration::from_secs(turn.into()));
             let mut view = fixtures::view(fixtures::record(1, 1), fixtures::standby(None));
             if turn == 3 {
-                // Won, and deleted before anybody could read it: only what was written says so.
+                // The Lease is deleted right after a win, so only the written record shows that win.
                 let written = Record { generation: 9, ..fixtures::record(0, 2) };
                 log.wrote(&written);
                 memory.wrote(&written);

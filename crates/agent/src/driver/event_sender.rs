@@ -1,7 +1,7 @@
 //! Events on the PostgresCluster, for people who run `kubectl describe`.
 //!
-//! There is one when an act has changed something, and when a user has to correct something. The main loop never
-//! waits for it.
+//! The agent sends an Event when an act has changed something, or when a user has to correct something. The main loop
+//! never waits for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const CONTROLLER: &str = "matriarch-agent";
 /// Events are sent this much later, so that they do not delay clients that reconnect after a failover.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// Characters that an Event's note has room for.
+/// Maximum length of an Event's note, in characters.
 const MAX_NOTE: usize = 1000;
 
 /// Sends each Event from a task of its own.
@@ -69,7 +69,7 @@ impl EventSender {
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// PostgreSQL does not take the newest parameters. `has_good`: it has run with others before.
+    /// Reports that PostgreSQL refuses the newest parameters. `has_good`: it has run with other parameters before.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };

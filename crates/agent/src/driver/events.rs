@@ -55,8 +55,7 @@ impl ReportedEvents {
         self.findings = found;
     }
 
-    /// Logs a decision when its actions or reasons differ from the last one's. Other numbers in the same reasons do
-    /// not count.
+    /// Logs a decision if its actions or reasons have changed. Changed numbers within a reason do not count.
     pub(super) fn log_changed_decision(&mut self, decision: &Decision) {
         let actions: Vec<_> = decision.actions.iter().map(ha::Action::name).collect();
         let told = self

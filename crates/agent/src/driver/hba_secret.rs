@@ -1,8 +1,8 @@
 //! Values in `spec.postgres.hba` that are in a Secret: `ldapbindpasswd=$(bind-password)`.
 //!
-//! PostgreSQL prints a line of `pg_hba.conf` into its log after each failed login by it. So each such option is a small file
-//! in the pod's memory volume, and the line has only its name. Decides what is wrong with the Secret. Must never put a value on
-//! the data volume or into a message, and never replace one by another that cannot be used.
+//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login. So each such option goes into a file on the
+//! pod's memory volume, and the line only names that file. This module also validates the Secret. Must never put a
+//! value on the data volume or into a message, nor replace a value with an unusable one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,12 @@ use k8s_openapi::ByteString;
 use postgres::durable;
 use postgres::settings::{HbaLine, HbaLineError, Reference};
 
-/// The field that a refused line stands in, as the condition names it.
+/// The spec field that the condition names when a line is refused.
 pub(super) const FIELD: &str = "spec.postgres.hba";
-/// Bytes of one value. PostgreSQL 15 has room for 10 kB of an option, and prints one that is longer.
+/// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and logs a longer one.
 const LONGEST_VALUE: usize = 4096;
 
-/// What was read of the Secret last. Never printed.
+/// The Secret as it was last read. Never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HbaSecret {
     pub(super) name: String,
@@ -33,7 +33,7 @@ impl std::fmt::Debug for HbaSecret {
 }
 
 impl HbaSecret {
-    /// The value of a key that an option needs, or what is to be done about it.
+    /// The value of a key that an option needs, or an error that says how to fix the Secret.
     fn value(&self, key: &str, option: &Reference) -> Result<&str, String> {
         let name = &self.name;
         let Some(data) = &self.data else {
@@ -61,8 +61,8 @@ impl HbaSecret {
     }
 }
 
-/// The file of an option. Each Secret has a directory, so that lines that are in force keep their values while another one is
-/// asked for.
+/// The file of an option. Each Secret has its own directory, so that the active lines keep their values when the spec
+/// names another Secret.
 fn option_path(directory: &Path, secret: &str, option: &Reference) -> PathBuf {
     directory.join(secret).join(option.to_string())
 }
@@ -82,7 +82,7 @@ pub(super) fn lines_with_options(
     wishes.hba.iter().map(line).collect()
 }
 
-/// Writes the options that these wishes take from the Secret, as far as it has them. What is wrong with it, by line.
+/// Writes the options that these settings take from the Secret. Returns, by line, the values that are unusable.
 pub(super) fn write_options(
     wishes: &PostgresSettings,
     secret: &HbaSecret,
@@ -90,7 +90,7 @@ pub(super) fn write_options(
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for (index, line) in wishes.hba.iter().enumerate() {
-        // Whoever parses the wishes tells what is wrong with a line itself.
+        // `parse_user_parameters` reports errors in the line itself.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
                 option.keys.iter().map(|key| secret.value(key, &option)).collect();
@@ -107,7 +107,7 @@ pub(super) fn write_options(
     Ok(problems)
 }
 
-/// Removes what came from other Secrets, once no line in force needs it.
+/// Removes the option files of other Secrets. Call this once no active line needs them.
 pub(super) fn remove_other_options(secret: Option<&str>, directory: &Path) -> anyhow::Result<()> {
     if !directory.exists() {
         return Ok(());

@@ -9,8 +9,8 @@ use postgres::script::Script;
 
 use super::hba_secret::HbaSecret;
 
-/// How long an attempt that would be the same is not repeated. After that it is, because what is wrong may be outside
-/// of the spec, such as a full disk.
+/// How long to wait before repeating an identical attempt. A retry can succeed, because the cause may lie outside the
+/// spec, such as a full disk.
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 
 /// What an attempt depends on.
@@ -31,7 +31,7 @@ pub(crate) struct InitSql {
 }
 
 impl Attempt {
-    /// Whether an attempt with these settings would be the same, but for the ConfigMaps and Secrets that they name.
+    /// Whether these settings give the same attempt, ignoring the contents of their ConfigMaps and Secrets.
     pub(crate) fn is_for(&self, wanted: &MemberSettings) -> bool {
         let with = &self.settings;
         let source = (&with.backup, &with.restore) == (&wanted.backup, &wanted.restore);
@@ -47,7 +47,7 @@ impl Attempt {
 pub(crate) struct FailedAttempt(Mutex<Option<(Instant, Attempt, String)>>);
 
 impl FailedAttempt {
-    /// Why the same attempt has failed lately.
+    /// The error of an identical attempt that failed recently.
     pub(crate) fn recent_error(&self, wanted: &Attempt, now: Instant) -> Option<String> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, with, why) = last.as_ref()?;

@@ -22,7 +22,7 @@ use super::context::Context;
 use super::findings::{list_diverged_wal, update_findings};
 
 const BOUND: Duration = Duration::from_secs(5);
-/// Without these nothing that was acknowledged is durable.
+/// Without these settings, acknowledged commits are not durable.
 const ESSENTIAL: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
 
@@ -42,8 +42,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let changed = changed_parameters(&there, &settings.protocol.render()?);
         if !changed.is_empty() {
             if !recovers && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // A change from empty to names is in force only when every process uses them (7a), so they are set
-                // again, with proof.
+                // A change from no synchronous standby names to some takes effect only when every process has reloaded.
+                // So have the names set and verified again (7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;

@@ -1,10 +1,9 @@
 //! The last failover or switchover, as the new leader saw it: `status.lastFailover`.
 //!
-//! It begins with the last sign of life of the former leader, with that one's report that its PostgreSQL has ended,
-//! or with the announcement of a switchover. It ends when the gate of the new leader opens. In quorum mode nothing is
-//! lost. In asynchronous mode, and when a human forced a promotion, the former leader's log beyond the fork is lost,
-//! as far as it has reported that log or reports it later. Must never invent a number: what this agent did not see is
-//! left out. Proved by the tests below.
+//! A failover begins with the former leader's last sign of life, its report that PostgreSQL has ended, or the
+//! announcement of a switchover. It ends when the new leader's gate opens. In quorum mode nothing is lost. In
+//! asynchronous mode and after a forced promotion, the loss is the WAL beyond the fork that the former leader has
+//! reported, then or later. Must never invent a number: values that this agent did not observe are left out.
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ pub(crate) struct FailoverObserver {
     seen: Option<ObservedFailover>,
 }
 
-/// The leader that is not this member, for as long as the record names it.
+/// The peer that the record names as leader.
 #[derive(Debug)]
 struct FormerLeader {
     member: MemberId,
@@ -55,7 +54,7 @@ impl FailoverCause {
 struct ObservedFailover {
     reported: LastFailover,
     from: MemberId,
-    /// If something may have been lost: where the new timeline forked, and from which one.
+    /// The parent timeline and the fork position, if WAL may have been lost.
     fork: Option<(Timeline, Lsn)>,
 }
 

@@ -1,7 +1,7 @@
 //! Finds out whether a member is unready only because it has much to replay, rewind or clone.
 //!
-//! The operator takes a roll-out back if its first member stays unready for five minutes. A large database needs longer
-//! with any pod template, so the member reports that it advances, and the operator waits.
+//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database needs longer
+//! with any pod template, so the member reports that it makes progress, and the operator waits.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use ha::{Instant, Lsn, Postgres};
 
 /// Shorter recoveries are not reported, because each report is a write to the API server.
 const REPORTED_AFTER: Duration = Duration::from_secs(60);
-/// The report lasts so long after the last progress. That covers the pauses between acts, and the time until the
+/// The report lasts this long after the last progress. That covers the pauses between acts, and the time until the
 /// kubelet has seen that the member is ready.
 const LINGERS: Duration = Duration::from_secs(60);
 
@@ -26,7 +26,7 @@ impl LongRecovery {
         let advances = match postgres {
             // A clone, a rewind and a start fail when they stall.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // It waits for a transaction on the leader to end (P29).
+            // The standby waits for a transaction on the leader to end (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
                 // Without a session, only the control file shows how far replay has come, as `received`.

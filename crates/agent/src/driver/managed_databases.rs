@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// How soon the next attempt follows one that was not completed, and how soon a change is applied after another one.
+/// Pause after an incomplete attempt, and between applying two changes.
 const SOON: Duration = Duration::from_secs(5);
 /// How soon the next attempt follows a refusal by PostgreSQL, which may depend on what users do by SQL.
 const REFUSED: Duration = Duration::from_secs(30);
@@ -20,21 +20,20 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The run of PostgreSQL and the version of what was wanted, once all of it was tried.
+    /// The run of PostgreSQL and the version of the wanted objects, set once all of them were tried.
     of: Option<(u64, String)>,
-    /// In the order of UIDs, so that it says something new only when something has changed.
+    /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,
-    /// UIDs of the refused ones. The one that was tried last is at the end.
+    /// UIDs of the refused objects, the most recently tried one last.
     refused: Vec<String>,
 }
 
 impl ManagedDatabases {
-    /// What to report.
     pub(crate) fn report(&self) -> Arc<Vec<Applied>> {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).report)
     }
 
-    /// Whether it is time to apply this version of what is wanted. `begun`: the last attempt.
+    /// Whether it is time to apply this version of the wanted objects. `begun`: the start of the last attempt.
     pub(crate) fn is_due(&self, run: u64, version: &str, begun: Option<Instant>, now: Instant) -> bool {
         let made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let pause = match &made.of {
@@ -63,7 +62,7 @@ impl ManagedDatabases {
         all
     }
 
-    /// Stores the outcome of an attempt. `left`: what there was no time for. Its last report still holds.
+    /// Stores the outcome of an attempt. `left`: objects that it had no time for; they keep their last report.
     pub(crate) fn set_outcome(&self, of: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
         let mut made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_left = |uid: &String| left.iter().any(|mark| mark.uid == *uid);
@@ -77,7 +76,6 @@ impl ManagedDatabases {
     }
 }
 
-/// One role or database that is wanted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum WantedObject<'a> {
     Role(&'a WantedRole),

@@ -6,12 +6,11 @@ use postgres::Layout;
 use postgres::durable::DurableError;
 use postgres::volume::{VolumeSpace, wal_bytes};
 
-/// What the limits of the write-ahead log are derived from, in bytes.
+/// The sizes from which the WAL limits are derived, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VolumeSizes {
-    /// Its size.
     pub(crate) size: u64,
-    /// What is free or taken by the write-ahead log.
+    /// Free space plus the space that WAL takes.
     pub(crate) room: u64,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct MemberPods {
 }
 
 impl MemberPods {
-    /// Watches nobody yet.
+    /// Starts without any watches.
     pub(crate) fn new(client: kube::Client, namespace: &str, channel: Channel) -> Self {
         let facts = watch::Sender::new(BTreeMap::new());
         Self { client, namespace: namespace.to_owned(), channel, watched: BTreeMap::new(), facts }

@@ -15,9 +15,9 @@ use super::inspect::rejects_connections;
 use crate::http::{Findings, Readiness};
 use crate::peers::Notes;
 
-/// How long a problem lasts before it is reported.
+/// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
-/// Characters that the resource's schema has room for.
+/// Maximum length in the resource's schema, in characters.
 const MAX_LENGTH: usize = 1000;
 
 /// What one turn of the main loop shows of this member.
@@ -27,11 +27,11 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) decision: &'a Decision,
     /// An act that fails, and its error.
     pub(crate) failing: Option<(&'a str, &'a str)>,
-    /// Its volume is nearly full.
+    /// The warning that the volume is nearly full.
     pub(crate) volume: Option<&'a str>,
 }
 
-/// The problem of this member, and since when it lasts.
+/// This member's problem, and when it began.
 #[derive(Debug, Default)]
 pub(crate) struct LastingProblem {
     seen: Option<(String, Instant)>,
@@ -83,7 +83,7 @@ fn describe(seen: Symptoms<'_>) -> Option<String> {
         if failing.is_none() {
             parts.push(why.clone());
         }
-        // While an act fails again and again, what the member waits for changes with each attempt, so it is left out.
+        // Leave out the reasons for waiting while an act keeps failing, because they change with each attempt.
         let reasons = decision.because.iter().filter(|reason| failing.is_none() || !waits(reason));
         parts.extend(reasons.filter_map(explain_reason));
     }
@@ -104,7 +104,7 @@ fn is_initialising(decision: &Decision) -> bool {
     decision.because.iter().any(forms)
 }
 
-/// A reason that tells people more than that the member is not ready.
+/// Explains a reason to users, if it says more than that the member is not ready.
 fn explain_reason(reason: &Reason) -> Option<String> {
     let text = match reason {
         Reason::WalRemoved { .. } => {
@@ -124,7 +124,7 @@ fn explain_reason(reason: &Reason) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// The words of a text without their digits. Line numbers stay, because they tell where to correct a file.
+/// The words of a text without their digits. Line numbers stay, because the user needs them to correct a file.
 fn without_numbers(text: &str) -> impl Iterator<Item = String> {
     let mut is_line = false;
     text.split(' ').map(move |word| {

@@ -18,7 +18,7 @@ use postgres::{Binaries, Layout};
 use super::cluster_config::{ClusterConfig, ClusterConfigWatch};
 use super::hba_secret::{self, HbaSecret};
 
-/// `postgres -C` reads files and ends.
+/// Timeout of `postgres -C`, which only reads files.
 const VALIDATE: Duration = Duration::from_secs(10);
 
 /// Which values PostgreSQL has accepted, has run with, and has refused.
@@ -51,19 +51,19 @@ pub(crate) struct GivenConfiguration {
     pub(crate) tls_generation: u64,
     /// The Secret with values of the user's lines of `pg_hba.conf`.
     pub(crate) hba_secret: Option<HbaSecret>,
-    /// What the size of the volume allows.
+    /// The WAL limits that follow from the volume's size.
     pub(crate) retention: Option<WalRetention>,
 }
 
 impl ParameterState {
-    /// The values that the server should have: these, or the last accepted ones, if any, when it refuses these.
+    /// Returns `wanted`, or the last accepted values if there are any and PostgreSQL has refused `wanted`.
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
     }
 }
 
-/// The state. What must outlive the process is also stored beside PGDATA.
+/// Holds the [`ParameterState`]. The values that must survive a restart are also stored beside PGDATA.
 #[derive(Debug)]
 pub(crate) struct Parameters {
     state: Mutex<ParameterState>,
@@ -79,17 +79,15 @@ impl Parameters {
         Self { state: Mutex::new(ParameterState { accepted, proved, ..ParameterState::default() }), kept }
     }
 
-    /// A copy of the state.
     pub(crate) fn get(&self) -> ParameterState {
         self.lock().clone()
     }
 
-    /// Changes the state.
     pub(crate) fn update(&self, change: impl FnOnce(&mut ParameterState)) {
         change(&mut self.lock());
     }
 
-    /// Adds to the announcement what the others, and people, should know.
+    /// Adds the state of parameters and certificates, and the server version, to the announcement.
     pub(crate) fn fill_announcement(
         &self,
         settings: &MemberSettings,
@@ -215,8 +213,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// PostgreSQL did not start: if it has never run with the accepted values, the last ones that it has run with
-    /// come back.
+    /// Restores the last values that PostgreSQL has run with, after it failed to start with newer ones.
     pub(crate) async fn restore_proven(&self, why: &str) -> anyhow::Result<()> {
         let state = self.get();
         let (Some(accepted), Some(proved)) = (state.accepted, state.proved) else { return Ok(()) };
@@ -227,7 +224,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Notes that PostgreSQL refuses these values. If it has never run with any, none are accepted then.
+    /// Notes that PostgreSQL refuses these values. If it has never run, also clears the accepted values.
     pub(crate) fn refuse(&self, wanted: &PostgresSettings, problems: Vec<String>) {
         tracing::warn!(problems = problems.join("; "), "PostgreSQL refuses the new parameters");
         self.update(|state| {

@@ -1,8 +1,8 @@
 //! When a pod that is being terminated may end.
 //!
-//! It must not end while PostgreSQL runs or the write route points here, nor before the others could hear how far its
-//! log reaches: if it holds the only copy, they cannot elect without that. Once PostgreSQL is stopped, the pod stays
-//! for at most [`LONGEST_STAY`].
+//! The pod must not end while PostgreSQL runs or the write route points here. The peers must also have had time to hear
+//! its WAL position: if it holds the only copy, they cannot elect without that. Once PostgreSQL is stopped, the pod
+//! stays for at most [`LONGEST_STAY`].
 
 use std::time::Duration;
 

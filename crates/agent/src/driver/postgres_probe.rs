@@ -1,7 +1,7 @@
 //! Probes this member's PostgreSQL: over one session while it runs, by its control file while it does not.
 //!
-//! A failed probe says nothing about the server, and "nobody listens" does not mean "nothing runs": only the
-//! supervisor knows which processes are left (P7). What no query shows comes from [`super::server_facts`].
+//! A failed probe says nothing about the server: even if nothing listens, only the supervisor knows which processes are
+//! left (P7). Facts that no query can show come from [`super::server_facts`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_millis(200);
 const PERIOD_CLOSED: Duration = Duration::from_millis(10);
 /// Time between two searches for the oldest WAL file.
 const WAL: Duration = Duration::from_secs(2);
-/// Bound of one probe.
+/// Timeout of one probe.
 const BOUND: Duration = Duration::from_secs(1);
 /// If a running server does not answer in time, the last result stays valid for this long, because a busy server has
 /// not changed its role. Shorter than the default of `fence`.
@@ -49,7 +49,6 @@ struct OldestWal {
     begins: Option<Lsn>,
 }
 
-/// The running probe.
 pub(crate) struct PostgresProbe(watch::Receiver<ProbeResult>);
 
 impl PostgresProbe {
@@ -131,8 +130,8 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// When the newest WAL arrived. If this probe shows more of it than the one before, it arrived after that one, or
-/// when its sender was last heard if that is later. Otherwise the known time stays.
+/// When the newest WAL arrived. If this probe shows new WAL, that is the later of the previous probe's start and the
+/// sender's last message. Otherwise the time is unchanged.
 fn last_arrival(seen: &Standby, before: &ProbeResult) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
@@ -181,7 +180,7 @@ async fn probe_running_server(
         }
         Observation::Primary(seen) => {
             if context.server_facts.get().first_record.is_none() && !context.is_acting() {
-                // The act that promoted it was replaced before it had stored this, or its agent was killed.
+                // The promoting act was replaced, or its agent was killed, before it stored the result.
                 if let Err(error) = complete_interrupted_promotion(context, prober, &seen).await {
                     return Postgres::Unknown { why: format!("{error:#}") };
                 }
@@ -193,7 +192,7 @@ async fn probe_running_server(
 }
 
 impl OldestWal {
-    /// Searches from time to time: a standby that needs older WAL has to be cloned anew.
+    /// Periodically finds the oldest WAL position. A standby that needs older WAL has to be cloned again.
     async fn find(&mut self, context: &Context, flushed: Lsn) -> Option<Lsn> {
         let (run, now) = (context.server_facts.get().run, clock::now());
         if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= WAL) {
@@ -264,7 +263,7 @@ fn primary(context: &Context, seen: &server::Primary) -> ha::Primary {
         gate: facts.gate,
         names: facts.names,
         flushed: seen.flushed,
-        // Not known yet: a position that nobody has flushed.
+        // While the first record is unknown, use a position that no standby can have flushed.
         first_record: facts.first_record.unwrap_or(Lsn(u64::MAX)),
         fence_xid: facts.fence_xid,
         walsenders,

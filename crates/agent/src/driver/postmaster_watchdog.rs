@@ -29,10 +29,10 @@ use crate::postmaster::PostmasterState;
 /// Intervals and time limits.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
-    /// Between two reads of the postmaster's process state.
+    /// Interval between two reads of the postmaster's process state.
     turn: Duration,
-    /// Between two test connections. Each costs PostgreSQL a process that lives for a millisecond, and a line in its
-    /// log where `log_connections` is on.
+    /// Interval between test connections. Each costs PostgreSQL a short-lived process, and a log line if
+    /// `log_connections` is on.
     pace: Duration,
     /// How long a test connection waits for its answer: less than half of `silent`, so that a single lost connection
     /// decides nothing.
@@ -44,7 +44,7 @@ struct Bounds {
     /// A postmaster that is stopped for certain is killed after `fence` (3 s by default), but never earlier than
     /// this: a stop of a second does no harm.
     stopped: Duration,
-    /// If this task itself runs this late, the machine slept or had no time, or the container was frozen.
+    /// If this task runs this late, the machine was suspended or overloaded, or the container was frozen.
     late: Duration,
 }
 
@@ -191,7 +191,7 @@ impl PostmasterHealth {
         Self { bounds, last_turn: None, stopped_since: None, silent_since: None }
     }
 
-    /// Takes the postmaster's process state. After a late turn everything is counted from now on.
+    /// Records the postmaster's process state. A late turn resets both timers.
     fn observe_state(&mut self, now: Instant, stopped: bool) -> OnTime {
         let late = self.last_turn.replace(now).is_some_and(|last| now.since(last) > self.bounds.late);
         if late {
@@ -240,7 +240,7 @@ mod tests {
         Instant(1_000_000_000 + millis * 1_000_000)
     }
 
-    /// Turns from one moment to another, each on time. Returns the first at which the silence has lasted too long.
+    /// Runs punctual turns over `millis`. Returns the first one at which the silence has lasted too long.
     fn turns(
         health: &mut PostmasterHealth,
         millis: std::ops::Range<u64>,
@@ -304,7 +304,7 @@ mod tests {
         let ended = turns(&mut health, 60_500..80_000, true);
         assert_eq!(ended, Some((63_000, Silence::Stopped(FENCE))), "if it goes on it counts from the thaw");
     }
-    /// A tenth of what the product waits.
+    /// A tenth of the production limits.
     const QUICK: Bounds = Bounds {
         turn: Duration::from_millis(50),
         pace: Duration::from_millis(200),
@@ -315,11 +315,11 @@ mod tests {
     };
     const QUICK_FENCE: Duration = Duration::from_millis(300);
     const WHILE: Duration = Duration::from_millis(1500);
-    /// Slower, for what must not come even where a machine takes its time.
+    /// Longer limits, for tests in which the watchdog must not fire even on a slow machine.
     const SLOW: Bounds =
         Bounds { probe: Duration::from_secs(1), silent: Duration::from_millis(2500), ..QUICK };
 
-    /// Something that can be stopped, and a socket beside it.
+    /// A fake postmaster: a process that can be stopped, and a socket.
     struct Scene {
         process: std::process::Child,
         layout: Layout,
@@ -338,7 +338,7 @@ mod tests {
             tokio::net::UnixListener::bind(self.layout.socket()).unwrap()
         }
 
-        /// Answers whoever comes.
+        /// Answers every connection.
         fn serve(&self) -> tokio::task::JoinHandle<()> {
             let listener = self.listen();
             tokio::spawn(async move {

@@ -20,7 +20,7 @@ impl ProcessHandle {
     )]
     pub(crate) fn open(pid: i32) -> Option<Self> {
         let process = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        // SAFETY: an `OwnedFd` is one and the same open descriptor until it is dropped, which is after its registration.
+        // SAFETY: an `OwnedFd` stays the same open descriptor until it is dropped, and it outlives the registration.
         let registered = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) };
         registered.ok().map(Self)
     }

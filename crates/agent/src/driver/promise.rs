@@ -25,8 +25,8 @@ impl PromiseStore {
     /// Reads the promise of this volume, or makes one with a random incarnation when the volume has neither a
     /// promise nor a data directory.
     ///
-    /// Fails when the file exists and is not a promise, when data lies there without a promise, or when the
-    /// promise was given for another cluster: none of these may be answered by a new identity (I3).
+    /// Fails if the file is not a valid promise, or if there is data without a promise. In neither case may the member
+    /// take a new identity (I3).
     pub(crate) async fn open(layout: &Layout, cluster_uid: &str) -> anyhow::Result<Self> {
         let (layout, uid) = (layout.clone(), cluster_uid.to_owned());
         let file = DurableFile::new(layout.promise());
@@ -89,8 +89,8 @@ fn load_or_create(
 ) -> anyhow::Result<Promise> {
     layout.prepare().context("preparing the volume")?;
     if let Some(promise) = file.load()? {
-        // A cluster that was created again over kept volumes has another UID. Whether it may use this data is not
-        // decided here, but by the record that it has adopted (K15).
+        // A cluster that was recreated on retained volumes has another UID. The record that it has adopted decides
+        // whether it may use this data (K15).
         if promise.cluster_uid != cluster_uid {
             tracing::warn!(
                 promised = promise.cluster_uid,

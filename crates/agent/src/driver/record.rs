@@ -1,8 +1,8 @@
 //! Reads the record, and is the only place that changes it.
 //!
-//! Only a fresh read is believed: a watch event merely requests one, because versions are opaque and a watch may lag
-//! behind an answer that we already had (§2). Must never run two swaps at once, never call a swap won that a read has
-//! not shown, and never take an error for a change.
+//! Only a fresh read counts. A watch event merely requests one, because versions are opaque and a watch may lag behind
+//! an earlier answer. Must never run two swaps at once, never report a win that the API server has not confirmed, and
+//! never treat an error as a change (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::clock;
 
 /// Pause between attempts to find out whether a swap took place.
 const SETTLE_PAUSE: Duration = Duration::from_millis(300);
-/// How often a swap is tried again if nobody knows whether it took place. Then a new decision is needed.
+/// Number of attempts at a swap whose outcome is unknown. After that, a new decision is needed.
 const SETTLE_TRIES: usize = 4;
 /// Pause after a read that failed.
 const RETRY: Duration = Duration::from_millis(500);
@@ -58,8 +58,8 @@ impl KnownRecord {
 /// Whether a swap took place.
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The swap took place. Token and record are stored together ([`RecordClient::accept_won`]): a decision that sees
-    /// its own win without the token takes it for the win of an earlier life.
+    /// The swap took place. Token and record are stored together ([`RecordClient::accept_won`]): a decision that saw
+    /// the win without the token would attribute it to an earlier agent process.
     Won {
         token: FenceToken,
         /// The record as it was written.
@@ -67,7 +67,7 @@ pub(crate) enum SwapOutcome {
         /// Before the request was sent.
         asked_at: Instant,
     },
-    /// The swap did not take place, or nobody knows. The next view shows the present record.
+    /// The swap did not take place, or its outcome is unknown. The next view shows the current record.
     NotWon { why: String },
 }
 
@@ -86,7 +86,6 @@ impl RecordClient {
         }))
     }
 
-    /// What is known.
     pub(crate) fn get(&self) -> KnownRecord {
         self.0.state.borrow().clone()
     }
@@ -149,9 +148,8 @@ impl RecordClient {
                 tokio::time::sleep(SETTLE_PAUSE).await;
             }
             let asked_at = clock::now();
-            // It is safe to try again if nobody knows whether the swap took place. It is the same swap on the same
-            // version, so it cannot happen twice. If the first one took place after all, the store finds exactly this
-            // content and calls it won.
+            // Retrying after an unknown outcome is safe: the swap expects the same version, so it cannot happen twice.
+            // If the first attempt succeeded after all, the store finds exactly this content and reports a win.
             match self.0.store.swap(&snapshot, &swap.record).await {
                 Swapped::Won(now) => {
                     let version = now.version().clone();
@@ -200,7 +198,7 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // By now: a renewal may have been sent until this very answer was (§5).
+                        // Use now, not `asked_at`: the renewal may have been sent just before this answer (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

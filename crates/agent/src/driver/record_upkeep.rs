@@ -24,7 +24,6 @@ pub(super) struct RecordUpkeep {
 }
 
 impl RecordUpkeep {
-    /// Does what is due.
     pub(super) fn run_due(
         &mut self,
         context: &Context,
@@ -97,9 +96,9 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether every standby of the electorate has confirmed this leader lately. Then nobody can be elected without their
-/// seals, so its authority does not rest on the record (I14). When one of them falls silent, the record is read at
-/// once, long before `fence` has passed.
+/// Whether every standby of the electorate has confirmed this leader recently. An election needs their seals, so the
+/// leader's authority then does not depend on the record. When one of them falls silent, the record is read at once,
+/// long before `fence` has passed (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

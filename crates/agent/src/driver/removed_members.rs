@@ -1,9 +1,9 @@
 //! Which members were removed for good, so that their slots and replication roles may be dropped.
 //!
-//! A slot names an incarnation, not a member, so a slot alone does not tell whose it was. But once every member of
-//! the specification is known by its incarnation, all other slots belong to removed members. Must never leave out a
-//! member of an electorate in the record, nor decide anything while a wanted member was never heard: its slot is
-//! among the unknown ones. Proved by the tests below.
+//! A slot is named after an incarnation, so it does not show which member owned it. But once the incarnation of every
+//! member in the spec is known, all other slots belong to removed members. Must always keep the members of the record's
+//! electorates. Must decide nothing until every wanted member was heard, because any unknown slot could be that
+//! member's.
 
 use std::collections::{BTreeMap, BTreeSet};
 

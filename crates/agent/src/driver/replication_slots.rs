@@ -19,9 +19,9 @@ use super::context::Context;
 use super::removed_members;
 use crate::clock;
 
-/// Bound of a replication command.
+/// Timeout of a replication command.
 const BOUND: Duration = Duration::from_secs(5);
-/// A member that was not heard for so long needs no new slot.
+/// A member that was not heard for this long needs no new slot.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Maintains all slots. A standby may be the next primary, so it creates slots for the others and advances them to
@@ -48,9 +48,9 @@ async fn drop_invalidated(context: &Context, session: &Session) -> anyhow::Resul
     Ok(())
 }
 
-/// Removes the `xmin` of unused slots. On a standby at once, because it would hold back VACUUM on the primary. On a
-/// primary only if the slot was unused the last time, too: a standby that reconnects needs the protected rows for its
-/// queries.
+/// Clears the `xmin` of unused slots. A standby does so at once, because the slot would hold back VACUUM on the
+/// primary. A primary waits until the slot is unused twice in a row, because a standby that reconnects needs the
+/// protected rows for its queries.
 async fn release_unused(context: &Context, session: &Session, recovers: bool) -> anyhow::Result<()> {
     let there = slots(session).await?;
     let idle: BTreeSet<Incarnation> =
@@ -59,7 +59,7 @@ async fn release_unused(context: &Context, session: &Session, recovers: bool) ->
     for member in idle.iter().filter(|member| recovers || before.contains(member)) {
         match release_xmin(&context.layout, *member, BOUND).await {
             Ok(()) => tracing::info!(%member, "an unused slot does not hold back VACUUM any more"),
-            // Its member may have come back in this moment.
+            // The slot's member may just have reconnected.
             Err(error) => {
                 tracing::info!(%member, error = telemetry::report(&error), "an unused slot still holds back VACUUM");
             }
@@ -69,7 +69,7 @@ async fn release_unused(context: &Context, session: &Session, recovers: bool) ->
     Ok(())
 }
 
-/// On a standby: slots for those who may stream from here after a failover.
+/// Creates slots on a standby for the peers that may stream from it after a failover.
 async fn prepare_for_failover(context: &Context, session: &Session) -> anyhow::Result<()> {
     let own = context.promise.get().incarnation;
     let (members, heard, now) = (context.replicating_members(), context.channel.heard(), clock::now());

@@ -13,7 +13,7 @@ use ha::Instant;
 
 /// A node's proxy takes up to a second to follow a slice (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(1);
-/// How long the gate stays closed beside another leader if the slice still points here or cannot be read.
+/// How long the gate stays closed once another member leads, if the slice still points here or cannot be read.
 const LONGEST_BESIDE_LEADER: Duration = Duration::from_secs(5);
 /// How long the gate stays closed while nobody else leads: this may be the only copy that can be read.
 const LONGEST_WITHOUT_LEADER: Duration = Duration::from_secs(30);
@@ -28,11 +28,11 @@ struct DrainState {
     here: Option<bool>,
     /// When the slice was last seen to point here.
     last_here_at: Option<Instant>,
-    /// This member is the last leader that it knows of.
+    /// The last known leader is this member.
     was_leader: bool,
     /// Since when the record names another leader.
     other_leader_since: Option<Instant>,
-    /// While nobody else leads: since when the gate is kept closed, and when that was last asked.
+    /// While no other member leads: when the gate was first kept closed, and when that was last checked.
     closed_without_leader: Option<(Instant, Instant)>,
 }
 

@@ -92,8 +92,7 @@ impl Upkeep {
         }
     }
 
-    /// The actions whose urgency this task has. A restart stops PostgreSQL, so only what may replace a stop may
-    /// replace it.
+    /// The actions that define this task's urgency. A restart stops PostgreSQL, so it is as urgent as a stop.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],
@@ -165,8 +164,7 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // After a restart of the agent alone, the upstream is unknown until the protocol orders to follow it
-            // again.
+            // After the agent alone has restarted, the upstream is unknown until the protocol decides `Follow` again.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
@@ -182,7 +180,7 @@ fn urgent_upkeep(
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);
     }
-    // Restart one member at a time. Trust the members' own announcements, because the operator knows of them later.
+    // Restart one member at a time. Use the peers' announcements, because the operator's view lags behind them.
     let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)
@@ -203,7 +201,7 @@ fn urgent_upkeep(
         {
             Some(Upkeep::Checkpoint)
         }
-        // Clients wait for the gate, and for none of these tasks.
+        // These tasks run only after the gate has opened, so that they do not delay clients.
         Postgres::Primary(primary) if primary.provisioned && primary.gate == Gate::Open => {
             if asked {
                 return Some(Upkeep::Restart);
@@ -223,7 +221,6 @@ fn urgent_upkeep(
     }
 }
 
-/// Runs this task.
 pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result<()> {
     let _acting = context.begin_act();
     match due {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use postgres::session::ConnectError;
 use postgres::{Layout, Session};
 
-/// Bound of the connection and of each statement, at both ends.
+/// Timeout of the connection and of each statement, at both ends.
 const BOUND: Duration = Duration::from_secs(5);
 
 /// The idle session, with the process id of its postmaster.

@@ -47,9 +47,9 @@ use crate::http::{Findings, StatusHandle};
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
 
-/// Bound of one call to the API server, as long as it answers in time.
+/// Timeout of a call while the API server answers in time.
 const CALL: Duration = Duration::from_secs(2);
-/// The longest that a slow API server is waited for.
+/// Upper limit of that timeout when the API server is slow.
 const LATE: Duration = Duration::from_secs(10);
 
 impl Driver {

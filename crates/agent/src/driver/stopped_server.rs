@@ -16,7 +16,7 @@ use postgres::command::waldump::WalReader;
 use super::context::Context;
 use super::stopped_server_cache::Fingerprint;
 
-/// Bound of each program.
+/// Timeout of each program.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the state: [`Postgres::Stopped`], [`Postgres::Absent`] or unknown. It is the server's state only if no

@@ -32,7 +32,6 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// `acts_ended`: how many acts have ended.
     pub(crate) fn of(layout: &Layout, bootstrap: Bootstrap, acts_ended: u64) -> Self {
         let control = std::fs::metadata(layout.data().join("global").join("pg_control")).ok();
         let control = control.map(|it| (it.dev(), it.ino(), it.size(), it.mtime(), it.mtime_nsec()));

@@ -18,7 +18,7 @@ use super::context::Context;
 pub(super) struct SwitchoverCheckpoints(Option<JoinHandle<()>>);
 
 impl SwitchoverCheckpoints {
-    /// Hides the request that this member leaves from the protocol while its checkpoints are written.
+    /// Hides this member's request to leave from the protocol while the checkpoints are written.
     pub(super) fn hide_leave_request(&mut self, context: &Arc<Context>, view: &mut View) {
         self.hide_leave_request_during(view, || {
             let context = Arc::clone(context);

@@ -20,7 +20,7 @@ pub(crate) fn start(context: Arc<Context>) {
         let mut warned = None;
         loop {
             let measuring = Arc::clone(&context);
-            // A panic in there is logged, and the next measurement follows.
+            // A panic in the measurement is logged and does not end the loop.
             let _ = tokio::task::spawn_blocking(move || measuring.volume.measure(&measuring.layout)).await;
             if let Some(space) = context.volume.space() {
                 warned = update_warning(&context, space, warned).await;
@@ -55,8 +55,8 @@ async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u6
     Some(space.free)
 }
 
-/// Less than a tenth is left, or less than what is written until WAL is removed again. A warning stays until there is a
-/// quarter more than that, since the log grows and shrinks all the time.
+/// Whether less than a tenth is free, or less than `reserve`, the WAL written between two removals. An existing warning
+/// stays until 25% more is free, because WAL grows and shrinks all the time.
 fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     let least = (space.size / 10).max(reserve);
     space.free < if warned { least.saturating_add(least / 4) } else { least }
@@ -73,7 +73,7 @@ fn warning(space: VolumeSpace, usage: Option<VolumeUsage>) -> String {
     text + ". Raise spec.storage.size: PostgreSQL stops when its volume is full"
 }
 
-/// A size for people.
+/// Displays a size in readable units.
 struct Bytes(u64);
 
 impl std::fmt::Display for Bytes {

@@ -52,8 +52,8 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any source has changed. A change of the Lease only requests a read of the record, and not even
-    /// that if this very version was read or written already.
+    /// Resolves when any source has changed. A change of the Lease only requests a read of the record, unless that
+    /// version is already known.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}

@@ -5,19 +5,18 @@ use serde::Serialize;
 
 use crate::peers::Notes;
 
-/// Directories that the resource's schema has room for.
+/// Maximum number of directories in the resource's schema.
 const KEPT: usize = 16;
 
 /// What the last inspection has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
-    /// P15, the leader only: roles and databases whose commits wait for less than the cluster promises.
+    /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// P15: the protocol's settings that somebody has changed by `ALTER SYSTEM`, or that are in force with other
-    /// values.
+    /// The protocol's settings that were changed by `ALTER SYSTEM`, or that have unexpected values in force (P15).
     pub foreign_settings: Vec<String>,
-    /// P29, the leader only, while a standby accepts no connections: transactions with many savepoints.
+    /// The leader only, while a standby accepts no connections: transactions with many savepoints (P29).
     pub many_savepoints: Vec<String>,
     /// The leader only: each Secret whose password does not log in, why, and what to do.
     pub passwords_differ: Option<String>,
@@ -47,11 +46,9 @@ impl Findings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DivergedWal {
-    /// Where it is on the volume.
     pub path: String,
-    /// What it takes.
     pub bytes: u64,
-    /// Where it left the leader's log, when known.
+    /// Where this WAL diverged from the leader's, if known.
     pub fork: Option<String>,
     /// Whether all diverged WAL is there; none if that is unknown.
     pub complete: Option<bool>,

@@ -186,7 +186,6 @@ impl AgentMetrics {
         self.refused.set(i64::from(refused));
     }
 
-    /// The volume was measured.
     pub fn observe_volume(&self, space: Option<VolumeSpace>) {
         if let Some(space) = space {
             self.volume_size.set(signed(space.size));

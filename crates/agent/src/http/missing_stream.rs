@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use ha::{Instant, Postgres, Record, View};
 
-/// How long a standby that has streamed stays ready without its stream, beside a leader that serves.
+/// How long a standby stays ready after losing its stream while a leader serves.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// A leader that was not heard for so long may be gone.
+/// A leader that was not heard for this long may be gone.
 const HEARD: Duration = Duration::from_secs(3);
 
 /// The stream of this standby, as observed at each turn of the driver.
@@ -22,10 +22,9 @@ pub(super) struct MissingStream {
 }
 
 impl MissingStream {
-    /// Takes the view of one turn.
     pub(super) fn observe(&mut self, view: &View, record: Option<&Record>, now: Instant) {
         let streams = match &view.postgres {
-            // A standby that asks its leader in vain for more of an older timeline seems to stream for moments.
+            // A standby that keeps requesting WAL of an older timeline briefly appears to stream.
             Postgres::Standby(standby) => {
                 let same = record.is_none_or(|record| standby.timeline >= record.timeline);
                 same && standby.streaming && standby.upstream.is_some()

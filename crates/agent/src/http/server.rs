@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// Idle connections, and as many whose requests are being answered: kubelet, monitoring and a few people.
+/// Limit for idle connections, and separately for busy ones: enough for the kubelet, monitoring and a few people.
 const CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

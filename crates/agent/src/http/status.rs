@@ -59,7 +59,7 @@ impl Default for StatusHandle {
 }
 
 impl StatusHandle {
-    /// Nothing known yet: not ready.
+    /// Starts as not ready.
     pub fn new() -> Self {
         Self { shown: Arc::default(), metrics: AgentMetrics::new() }
     }

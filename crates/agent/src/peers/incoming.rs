@@ -1,4 +1,4 @@
-//! Incoming connections: a peer that proves membership is received, or answered if it asks a question.
+//! Incoming connections: once a peer has proved membership, receives its announcements or answers its question.
 //!
 //! Any pod may connect. When there are too many connections, those that have not proved membership are closed, never
 //! that of a member.
@@ -22,11 +22,11 @@ const STRANGERS: usize = 64;
 /// Connections that have proved membership: a cluster has at most 16 members, and a member that restarts has an old
 /// connection for a while.
 const MEMBERS: usize = 64;
-/// For the whole handshake.
+/// Timeout of the entire handshake.
 const HANDSHAKE: Duration = Duration::from_secs(2);
 /// A peer sends five messages a second. After this much silence its connection is closed.
 const IDLE: Duration = Duration::from_secs(5);
-/// For an answer to leave.
+/// Timeout for sending an answer.
 const WRITE: Duration = Duration::from_secs(1);
 
 pub(super) async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {

@@ -1,7 +1,7 @@
 //! What this member answers when the operator asks about a lost record (§2).
 //!
-//! An answer is valid only until the driver's next turn, and for a short while: a driver that hangs may have been
-//! overtaken.
+//! An answer expires at the driver's next turn, or after a short time, because a hanging driver's answer may be out of
+//! date.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// What people should know of a member. Elections do not use it, so the protocol's announcement does not hold it.
+/// Information about a member for users. Elections do not use it, so it is not part of the announcement.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Notes {

@@ -50,7 +50,7 @@ pub(super) async fn talk_to(name: MemberName, address: IpAddr, shared: Arc<Share
     }
 }
 
-/// Sends announcements over one connection until it ends; `Ok` if it must be made anew for other certificates.
+/// Sends announcements until the connection ends. `Ok` means that changed certificates require a new connection.
 async fn announce_until_closed(
     name: &MemberName,
     address: IpAddr,
@@ -130,7 +130,7 @@ async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     timeout(CONNECT, TcpStream::connect(to)).await?
 }
 
-/// No delay for small messages, and a dead network shows within seconds even when nothing is written.
+/// Disables Nagle's algorithm, and sets keepalives that detect a dead network within seconds.
 pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;

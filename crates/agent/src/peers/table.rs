@@ -1,7 +1,7 @@
 //! The last announcement of every member, and what it proves.
 //!
-//! An announcement of the same boot counts only if it is newer. One of another boot replaces the known one only if it
-//! comes over a younger connection: a process that was frozen and thaws sends over its old one.
+//! An announcement from the same boot counts only if it is newer. One from another boot counts only if it arrives over
+//! a newer connection, because a frozen process that resumes sends over its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use ha::{Announcement, Boot, Echo, Instant, MemberName, Peer};
 
 use super::notes::Notes;
 
-/// Names that are remembered at most: a bound on memory, far above any cluster's size.
+/// Maximum number of names in the table. It limits memory and is far above any cluster's size.
 const MAX_MEMBERS: usize = 128;
 
 /// A member that does not belong to the cluster any more is forgotten after this much silence.
@@ -31,8 +31,8 @@ struct Entry {
     connection: u64,
 }
 
-/// The part of an announcement whose change is news: without what the channel fills in, and without positions, which
-/// change all the time and are only displayed.
+/// The part of an announcement whose changes matter. Omits the fields that the channel fills in, and the flush
+/// position, which changes all the time.
 fn without_positions(announcement: &Announcement) -> Announcement {
     Announcement { flushed: None, ..without_sending(announcement.clone()) }
 }
@@ -42,7 +42,7 @@ pub(super) fn without_sending(announcement: Announcement) -> Announcement {
     Announcement { sent_at: Instant(0), echoes: BTreeMap::new(), ..announcement }
 }
 
-/// Whether the second announcement has news.
+/// Whether the announcements differ in a field that matters.
 pub(super) fn differs(before: &Announcement, after: &Announcement) -> bool {
     without_positions(before) != without_positions(after)
 }
@@ -52,8 +52,8 @@ impl PeerTable {
         Self { member, boot, entries: BTreeMap::new() }
     }
 
-    /// Stores an announcement that arrived over this connection (they are numbered as accepted). Returns whether it
-    /// is news.
+    /// Stores an announcement. Connections are numbered in the order of their acceptance. Returns whether the change
+    /// should wake the driver.
     pub(super) fn receive(&mut self, connection: u64, said: Announcement, now: Instant) -> bool {
         let name = said.member.name.clone();
         if name == self.member {
@@ -81,8 +81,8 @@ impl PeerTable {
         is_news
     }
 
-    /// Stores notes that arrived over this connection, if it is the one whose announcements count. They are never
-    /// news, because nothing is decided on them.
+    /// Stores notes if they arrived over the member's current connection. They never wake the driver, because no
+    /// decision depends on them.
     pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: Notes) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.connection == connection) {
             entry.notes = notes;
@@ -94,7 +94,7 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.notes.clone())).collect()
     }
 
-    /// Notes that the member refused a connection and a probe, which began at `since`. Returns whether that is news.
+    /// Notes that the member refused a connection and a probe that began at `since`. Returns whether that is new.
     pub(super) fn mark_refused(&mut self, name: &MemberName, since: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(name) else { return false };
         if entry.peer.refused || entry.peer.heard_at >= since {
@@ -114,7 +114,7 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.peer.clone())).collect()
     }
 
-    /// What to echo to everybody.
+    /// The boot and send time of each peer's last announcement, to be echoed back.
     pub(super) fn echoes(&self) -> BTreeMap<MemberName, Echo> {
         let echo = |peer: &Peer| Echo { boot: peer.announcement.boot, sent_at: peer.announcement.sent_at };
         self.entries.iter().map(|(name, entry)| (name.clone(), echo(&entry.peer))).collect()

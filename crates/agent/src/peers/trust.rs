@@ -11,20 +11,18 @@ use tokio::sync::watch;
 /// The given certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    /// The bundle.
     #[error("cannot read the cluster's authorities")]
     Bundle(#[source] BundleError),
-    /// Certificate and key.
     #[error("cannot use the peer certificate")]
     Identity(#[source] TlsError),
 }
 
-/// Both ends' configurations, and what they were made of.
+/// The TLS configurations of client and server, and the certificates that they were built from.
 #[derive(Debug)]
 pub(super) struct Trust {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// Of the bundle: compared with each message that comes or goes.
+    /// Fingerprint of the bundle. It is checked for each message sent or received.
     authorities: Fingerprint,
     certificate: String,
 }
@@ -34,7 +32,7 @@ impl Trust {
         let bundle = Bundle::from_pem(bundle).map_err(TrustError::Bundle)?;
         let mut client = pki::peer_client_config(&bundle, certificate, key).map_err(TrustError::Identity)?;
         let mut server = pki::peer_server_config(&bundle, certificate, key).map_err(TrustError::Identity)?;
-        // A resumed session is not verified again, and connections are few and long.
+        // Disable resumption: it skips verification, and connections are few and long-lived.
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -46,12 +44,12 @@ impl Trust {
         })
     }
 
-    /// Nothing changed.
+    /// Whether authorities and certificate are unchanged.
     pub(super) fn same(&self, other: &Self) -> bool {
         self.trusts_the_same(other) && self.certificate == other.certificate
     }
 
-    /// Standing connections were verified against the same authorities.
+    /// Whether the authorities are unchanged, so that open connections stay valid.
     pub(super) fn trusts_the_same(&self, other: &Self) -> bool {
         self.authorities == other.authorities
     }

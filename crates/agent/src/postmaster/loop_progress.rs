@@ -11,8 +11,8 @@ use ha::Instant;
 
 use crate::clock;
 
-/// How long the driver may take from one touch to the next. Together with the supervisor's two seconds it stays
-/// within the bound of I15 at the default `fence` of three.
+/// The longest time allowed between two touches. With the supervisor's 2 s added, it stays within the protocol's limit
+/// for the default `fence` of 3 s (I15).
 pub const STALL: Duration = Duration::from_secs(3);
 
 /// Touched by the driver at every turn of its loop; cheap to clone.
@@ -29,7 +29,7 @@ impl Default for LoopProgress {
 }
 
 impl LoopProgress {
-    /// Progress made just now.
+    /// Creation counts as the first touch.
     pub fn new(bound: Duration) -> Self {
         let this = Self { last: Arc::default(), bound: Arc::default() };
         this.set_bound(bound);
@@ -42,7 +42,7 @@ impl LoopProgress {
         self.last.store(clock::now().0, Ordering::Relaxed);
     }
 
-    /// Another bound, such as the user's `fence`.
+    /// Changes the time limit, for example to the user's `fence`.
     pub fn set_bound(&self, bound: Duration) {
         self.bound.store(u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

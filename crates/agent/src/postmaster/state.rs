@@ -2,7 +2,7 @@
 
 use crate::control::Exit;
 
-/// What the supervisor last said of Postgres.
+/// The state that the supervisor last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PostmasterState {
     /// No process of Postgres is there.

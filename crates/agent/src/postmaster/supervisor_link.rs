@@ -21,7 +21,7 @@ const HELLO_BOUND: Duration = Duration::from_secs(5);
 /// There is no supervisor to talk to.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Standard input is not a control channel: this mode is not for people.
+    /// Standard input is not a control channel: only the supervisor may start this mode.
     #[error("standard input is not the supervisor's control channel")]
     Open(#[source] io::Error),
     /// The channel broke before the first message.
@@ -46,7 +46,7 @@ pub(super) struct StateSenders {
 }
 
 pub(super) struct SupervisorLink {
-    /// Of type `SOCK_SEQPACKET`: packets like a datagram socket's, and an end when the other side is gone.
+    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file when the other side is gone.
     socket: Arc<UnixDatagram>,
     buffer: Vec<u8>,
 }
@@ -119,7 +119,6 @@ impl SupervisorLink {
         }
     }
 
-    /// A sender of packets to the supervisor.
     pub(super) fn sender(&self) -> SupervisorSender {
         SupervisorSender(Arc::clone(&self.socket))
     }

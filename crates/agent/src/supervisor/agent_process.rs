@@ -44,7 +44,7 @@ struct RunningAgent {
     pid: i32,
     socket: OwnedFd,
     since: Instant,
-    /// It has closed its end of the socket, which would always be readable now.
+    /// The agent has closed its end, so polling the socket would always return at once.
     closed: bool,
 }
 
@@ -64,12 +64,12 @@ impl AgentProcess {
         self.running.as_ref().map(|running| running.pid)
     }
 
-    /// When it may be started; none while it runs.
+    /// When the agent may be started; `None` while it runs.
     pub(super) fn start_at(&self) -> Option<Instant> {
         self.running.is_none().then(|| self.backoff.due())
     }
 
-    /// Starts it with the control channel as standard input, and tells it the present state.
+    /// Starts the agent with the control channel as standard input, and sends it the current state.
     pub(super) fn start(&mut self, log: &ChildLog, hello: &ToAgent) -> io::Result<u32> {
         let started = self.spawn(log);
         if started.is_err() {
@@ -97,7 +97,7 @@ impl AgentProcess {
         Ok((child.id(), ours))
     }
 
-    /// To be called when it was reaped.
+    /// To be called when the agent was reaped.
     pub(super) fn ended(&mut self) {
         let now = clock::now();
         let lasted = self.running.take().map_or(Duration::ZERO, |running| now.since(running.since));
@@ -111,7 +111,7 @@ impl AgentProcess {
         }
     }
 
-    /// Its messages since the last turn. Heartbeats are handled here.
+    /// Returns the agent's messages since the last turn. Heartbeats are handled here.
     pub(super) fn receive(&mut self) -> Vec<Result<ToSupervisor, serde_json::Error>> {
         let mut said = Vec::new();
         let Some(running) = &mut self.running else { return said };
@@ -140,20 +140,20 @@ impl AgentProcess {
         said
     }
 
-    /// Sends it a message. An agent that does not read must be started anew, because it would act on an outdated
+    /// Sends a message to the agent. An agent that does not read must be restarted, because it would act on an outdated
     /// state.
     pub(super) fn send(&self, what: &ToAgent) -> io::Result<()> {
         let Some(running) = &self.running else { return Ok(()) };
         let packet = serde_json::to_vec(what)?;
         match rustix::net::send(&running.socket, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-            // It has ended and will be reaped.
+            // After these errors the agent has ended and will be reaped.
             Ok(_) | Err(Errno::PIPE | Errno::CONNRESET) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// When its silence has lasted too long (§5): while PostgreSQL runs, two seconds after its last heartbeat,
-    /// whether an agent runs or not.
+    /// When the agent counts as silent. While PostgreSQL runs, that is two seconds after the last heartbeat, even if no
+    /// agent process runs (§5).
     pub(super) fn silent_at(&self, postgres: bool) -> Option<Instant> {
         if postgres {
             return Some(self.heard.after(SILENCE));

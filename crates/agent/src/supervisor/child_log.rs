@@ -15,12 +15,11 @@ use super::start_errors::StartErrors;
 
 /// Longer lines are cut into several.
 const MAX_LINE: usize = 32 * 1024;
-/// What is read in one turn: no log may keep the loop from its other duties.
+/// Maximum bytes read in one turn, so that a busy log cannot starve the loop.
 const MAX_TURN: usize = 256 * 1024;
 /// Room for a burst (the usual limit for unprivileged processes).
 const PIPE_SIZE: usize = 1 << 20;
 
-/// Whose log it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogSource {
     /// Lines of JSON, passed on as they are.
@@ -44,7 +43,7 @@ impl ChildLog {
     pub(super) fn new(source: LogSource) -> io::Result<Self> {
         let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
         rustix::io::ioctl_fionbio(&read, true)?;
-        // Less room is no reason to stop.
+        // A smaller pipe works, too.
         let _ = rustix::pipe::fcntl_setpipe_size(&write, PIPE_SIZE);
         Ok(Self {
             source,
@@ -61,7 +60,7 @@ impl ChildLog {
         Ok(self.write.try_clone()?.into())
     }
 
-    /// A postmaster is about to start: whatever is in the pipe is of an earlier one.
+    /// Call this before a postmaster starts. Drains the pipe, whose lines belong to an earlier postmaster.
     pub(super) fn begin_start(&mut self, output: &mut Output) {
         self.forward(output);
         self.start_errors.begin();

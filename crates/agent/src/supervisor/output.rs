@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::clock;
 
-/// Bytes that wait for the reader at most.
+/// Maximum bytes buffered for the reader.
 const BACKLOG: usize = 1 << 20;
 /// Writes of this size to a pipe that is ready never wait (`PIPE_BUF`).
 const CHUNK: usize = 4096;
@@ -83,7 +83,7 @@ impl Output {
         self.line(line.to_string().as_bytes());
     }
 
-    /// One line, without its end.
+    /// Queues one line, given without its newline.
     pub(super) fn line(&mut self, line: &[u8]) {
         if self.backlog.len() + line.len() >= BACKLOG {
             self.dropped += 1;
@@ -101,7 +101,7 @@ impl Output {
         self.backlog.push_back(b'\n');
     }
 
-    /// What to wait for: room to write, and the end of the reader, which `poll` always reports.
+    /// Polls for room to write. `poll` also reports a closed reading end without being asked.
     pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         let room = if self.backlog.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
         fds.push(PollFd::new(&self.to, room));
@@ -152,7 +152,7 @@ impl Output {
     }
 }
 
-/// As the agent's own log prints it.
+/// Formats a timestamp as the agent's log does.
 pub(super) fn timestamp(at: jiff::Timestamp) -> String {
     format!("{at:.6}")
 }

@@ -1,7 +1,7 @@
 //! The processes of PostgreSQL: started and killed on demand.
 //!
-//! When a postmaster ends, its backends end only as soon as they notice (P7). So all that are left are killed, and
-//! PostgreSQL counts as gone only when none is.
+//! When a postmaster ends, its backends keep running until they notice. So the supervisor kills them all, and
+//! PostgreSQL counts as gone only when no process is left (P7).
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -17,9 +17,9 @@ use super::processes::{self, ProcessOrigin, Processes, Roots, ServerMark};
 use crate::clock;
 use crate::control::{PostmasterSignal, StartCommand};
 
-/// Between two searches for processes to kill.
+/// Interval between two searches for processes to kill.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Searches in a row that must find nothing: a process may start behind the back of the first one.
+/// Consecutive searches that must find nothing, because one search can miss a process that forks meanwhile.
 const CLEAN_LOOKS: u32 = 2;
 
 /// The state of all processes of PostgreSQL.
@@ -41,7 +41,7 @@ pub(super) enum PostgresProcesses {
 pub(super) struct PendingKill {
     /// The postmaster until it is reaped.
     postmaster: Option<i32>,
-    /// The agent and its tools go too.
+    /// Also kill the agent and its tools.
     with_agent: bool,
     since: Instant,
     look_at: Instant,
@@ -79,7 +79,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// Whether the agent is being killed, too: one that was started now would not live.
+    /// Whether the agent is being killed, too. A newly started agent would then be killed as well.
     pub(super) fn ends_agent(&self) -> bool {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
@@ -187,7 +187,7 @@ impl PostgresProcesses {
             PostmasterSignal::Reload => Signal::HUP,
             PostmasterSignal::Fast => Signal::INT,
         };
-        // It is this process's child and not reaped yet, so the number is nobody else's.
+        // The postmaster is an unreaped child of this process, so its PID cannot have been reused.
         Ok(kill_process(pid, signal)?)
     }
 }

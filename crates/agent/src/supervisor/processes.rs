@@ -1,8 +1,8 @@
 //! Which processes run in this container, where they come from, and which belong to PostgreSQL.
 //!
-//! Each backend calls setsid, so no process group or session contains them all, but their ancestry tells. A process
-//! that somebody started from outside (`kubectl exec`) belongs to PostgreSQL if both its binary and its working
-//! directory do.
+//! Each backend calls setsid, so no process group or session contains them all; their ancestry identifies them. A
+//! process started from outside (`kubectl exec`) belongs to PostgreSQL if it has both PostgreSQL's binary and its
+//! working directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_s
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProcessStat {
     parent: i32,
-    /// In ticks since the kernel's boot: with the pid an identity.
+    /// Start time in ticks since the kernel's boot. Together with the PID it identifies the process.
     started: u64,
     /// A zombie: it does nothing any more.
     ended: bool,
@@ -36,9 +36,9 @@ pub(super) enum ProcessOrigin {
     Postmaster,
     /// An orphan of either, which the supervisor has inherited.
     Orphan,
-    /// Somebody else's.
+    /// Started from outside, such as by `kubectl exec`.
     Outside,
-    /// Its parent ended while we looked.
+    /// Its parent ended while `/proc` was being read.
     Unclear,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Roots {
     pub(super) postmaster: Option<i32>,
 }
 
-/// What makes a process from outside one of Postgres: its binary *and* its directory, by device and inode.
+/// PostgreSQL's binary and directory, by device and inode. An outside process with *both* belongs to PostgreSQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServerMark {
     program: (u64, u64),
@@ -127,13 +127,13 @@ impl Processes {
             })
             .map(|(pid, process)| (*pid, *process))
             .collect();
-        // Those that would start others come first.
+        // The postmaster and the agent come first, because they could start new processes.
         chosen.sort_by_key(|(pid, _)| Some(*pid) != roots.postmaster && Some(*pid) != roots.agent);
         chosen
     }
 }
 
-/// SIGKILL to this very process. One that has ended already, or whose number is another's by now, is left alone.
+/// Sends SIGKILL, unless the process has already ended or its PID was reused.
 pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {
@@ -189,8 +189,8 @@ mod tests {
         assert_eq!(all.0[&me].parent, parent);
     }
 
-    /// §5: backends (children of the postmaster, whatever their session) and orphans; neither the agent's tools nor
-    /// strangers nor the supervisor.
+    /// Backends, whatever their session, and orphans belong to PostgreSQL. The agent's tools, outside processes and the
+    /// supervisor do not (§5).
     #[test]
     fn ancestry_tells_what_is_postgres() {
         let tree = [

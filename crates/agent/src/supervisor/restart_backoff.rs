@@ -1,15 +1,15 @@
 //! How soon an agent that ended is started again.
 //!
-//! An agent that was merely killed must be back long before its silence costs PostgreSQL its life (§5). One that
-//! fails again and again cannot fence, although it sends a heartbeat at each start, and must not keep PostgreSQL
-//! alive (I15). So the pause grows only after lives that were too short to fence in, and it grows past the bound of
-//! silence. Must never be longer than [`LONGEST`]. Proved by the tests below.
+//! A killed agent must restart well before the supervisor kills PostgreSQL for its silence (§5). An agent in a crash
+//! loop sends a heartbeat at each start but cannot fence, so it must not keep PostgreSQL alive (I15). The pause
+//! therefore grows only after runs that were too short to fence, and it grows beyond the silence limit, up to
+//! [`LONGEST`].
 
 use std::time::Duration;
 
 use ha::Instant;
 
-/// The second pause; the first is none.
+/// The first restart is immediate. This is the pause before the second.
 const FIRST: Duration = Duration::from_millis(200);
 /// The longest pause.
 pub(super) const LONGEST: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use crate::control::SILENCE;
 
-    /// The pauses after lives that lasted so long each.
+    /// The pauses after `lives` runs, each of length `lasted`.
     fn pauses(lasted: Duration, lives: usize) -> Vec<Duration> {
         let mut backoff = RestartBackoff::default();
         let now = Instant(7);

@@ -1,8 +1,8 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
-//! Only its log tells why a server ended before it accepted connections, so the agent gets these lines with its end.
-//! They are those of the postmaster and the startup process alone, and only until connections are accepted, so
-//! nothing that a client has sent is among them.
+//! Only the log shows why a server exited before it accepted connections, so the agent receives these lines with the
+//! exit. Only lines of the postmaster and the startup process are kept, and only until connections are accepted, so
+//! they contain no client input.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ const LENGTH: usize = 300;
 const STARTING: [&str; 2] = ["postmaster", "startup"];
 /// What the postmaster logs when it accepts connections, of a standby too.
 const ACCEPTS: &str = "database system is ready to accept";
-/// SQLSTATE of everything that is no error.
+/// The SQLSTATE of messages that are not errors.
 const SUCCESS: &str = "00000";
 
 /// The errors of one start.
@@ -32,7 +32,6 @@ impl StartErrors {
         *self = Self { lines: VecDeque::new(), starting: true };
     }
 
-    /// Takes a line of the log.
     pub(super) fn observe(&mut self, line: &LogLine<'_>) {
         if !self.starting {
             return;
@@ -44,7 +43,7 @@ impl StartErrors {
                     self.keep(text);
                 }
             }
-            // Before it has read its settings it logs without our prefix; what the dynamic linker says has none either.
+            // Lines lack our prefix if they come from the dynamic linker, or before PostgreSQL has read its settings.
             LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }

@@ -1,7 +1,7 @@
 //! The exclusive lock on the volume, held for the supervisor's lifetime (§2, §5).
 //!
-//! Two pods on one node can mount one volume (a force-deleted pod whose containers still run). Only the holder may start
-//! Postgres. The lock ends with the process, never with a file that is left behind.
+//! Two pods on one node can mount one volume (a force-deleted pod whose containers still run). Only the holder may
+//! start Postgres. The lock ends with the process, never with a file that is left behind.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -30,7 +30,6 @@ pub(super) enum LockAttempt {
     NotDue,
 }
 
-/// The lock, held or not.
 #[derive(Debug)]
 pub(super) struct VolumeLock {
     path: PathBuf,
@@ -48,7 +47,7 @@ impl VolumeLock {
         self.held.is_some()
     }
 
-    /// Held, or not to be had on this file system by anybody.
+    /// Whether the lock is held, or the file system has no locks.
     pub(super) fn permits_start(&self) -> bool {
         self.held() || self.unsupported
     }
@@ -58,7 +57,6 @@ impl VolumeLock {
         (!self.permits_start()).then_some(self.try_at)
     }
 
-    /// Tries, when it is time.
     pub(super) fn try_if_due(&mut self) -> LockAttempt {
         let now = clock::now();
         if self.permits_start() || now < self.try_at {

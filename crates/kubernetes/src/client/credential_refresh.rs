@@ -1,8 +1,8 @@
 //! Clients that report each request to an observer and read their credentials again after a 401 (K11).
 //!
-//! The caller gets the 401 and decides what it means; only later requests use the new credentials. To avoid a renewal
-//! after every 401, the next one takes place only after another answer than 401, after a failed renewal, or after
-//! [`MIN_TIME_BETWEEN_RENEWALS`].
+//! The caller gets the 401 and decides what it means; only later requests use the new credentials. Not every 401 causes
+//! a renewal: the next one requires an answer other than 401, a failed renewal, or that [`MIN_TIME_BETWEEN_RENEWALS`]
+//! has passed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -32,7 +32,6 @@ pub struct ApiRequest {
     pub status: Option<u16>,
 }
 
-/// Is notified of requests.
 pub trait RequestObserver: Send + Sync {
     /// Called after each request.
     fn request_ended(&self, request: ApiRequest);
@@ -290,7 +289,7 @@ mod tests {
         let clients = refreshing_clients(
             answering(&code),
             Box::new(move || {
-                // The first two are too early.
+                // The first two renewals still get credentials that are refused.
                 let late = count.fetch_add(1, Ordering::Relaxed) >= 2;
                 let clients = answering(&Arc::new(AtomicU16::new(if late { 200 } else { 401 })));
                 Box::pin(async move { Ok(clients) })

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
 const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases/operator";
-/// Whatever is waited for comes long before this.
+/// A generous timeout for every wait.
 const LONG: Duration = Duration::from_secs(20);
 
 struct Running {
@@ -27,7 +27,7 @@ struct Running {
     task: tokio::task::JoinHandle<()>,
 }
 
-/// The store, with lists of the one Lease, and watches that tell what is new and end.
+/// Extends the store with lists of the one Lease, and with watches that send its changes and then end.
 fn answer(store: &Store, asked: &Asked) -> Answer {
     if asked.method != "GET" || asked.path != LEASES {
         return store.answer(asked);

@@ -69,7 +69,7 @@ async fn of_two_swaps_on_one_snapshot_one_loses_and_sees_the_other() {
     assert_eq!(there.record().leader.as_ref().unwrap().name.0, "pg-0");
 }
 
-/// §2: a 409 may be our own earlier success.
+/// A 409 may be our own earlier success (§2).
 #[tokio::test]
 async fn a_conflict_with_our_own_success_is_a_win() {
     let (records, _, _) = record(|store, asked| {
@@ -84,7 +84,7 @@ async fn a_conflict_with_our_own_success_is_a_win() {
     assert_eq!(won.record().epoch, Epoch(1));
 }
 
-/// §2: timeouts, 401, 403, 429 and 5xx prove nothing, and a later read settles it either way.
+/// Timeouts, 401, 403, 429 and 5xx prove nothing, and a later read settles it either way (§2).
 #[tokio::test(start_paused = true)]
 async fn a_swap_without_an_answer_is_unknown_until_it_is_settled() {
     for answer in [Answer::Silence, Answer::status(504, "Timeout"), Answer::status(401, "Unauthorized")] {
@@ -130,7 +130,7 @@ async fn a_deleted_record_is_missing_and_never_created_by_a_swap() {
     assert_eq!(posts, 1, "only the operator's own");
 }
 
-/// K20: annotation and spec tell the same, and the Lease is the very one.
+/// Annotation and spec must agree, and the Lease must have the recorded UID (K20).
 #[tokio::test]
 async fn tampering_is_detected() {
     let (records, store, _) = record(|_, _| None);

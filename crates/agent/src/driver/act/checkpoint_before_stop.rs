@@ -11,7 +11,7 @@ use crate::driver::context::Context;
 
 /// After a checkpoint as short as this the next one is short, too.
 const SHORT: Duration = Duration::from_secs(1);
-/// How long one may write nothing at all.
+/// How long a checkpoint may go without writing anything.
 const STALLED: Duration = Duration::from_secs(60);
 
 /// Writes checkpoints until one is short, or not much shorter than the one before: clients go on writing, and the

@@ -12,14 +12,14 @@ use super::init_sql::wait_until_outdated;
 use crate::driver::context::Context;
 use crate::driver::init_attempt::Attempt;
 
-/// Bound of the connection.
+/// Timeout of the connection.
 const CONNECT: Duration = Duration::from_secs(60);
-/// How long a check may do nothing at all.
+/// How long a check may go without progress.
 const STALLED: Duration = Duration::from_secs(900);
 /// Characters of a check that an error quotes.
 const QUOTED: usize = 200;
 
-/// Runs the checks in their order, until another member has made the cluster or the spec has changed.
+/// Runs the checks in order. Aborts if another member has initialised the cluster or the spec has changed.
 pub(super) async fn run_checks(context: &Context, attempt: &Attempt) -> anyhow::Result<()> {
     let checks = attempt.settings.restore.as_ref().map(|restore| &restore.checks[..]).unwrap_or_default();
     if checks.is_empty() {

@@ -1,4 +1,4 @@
-//! Gives the running server a new configuration: parameters, certificates, and what the size of the volume allows.
+//! Reconfigures the running server: parameters, certificates, and the WAL limits that follow from the volume's size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::driver::context::Context;
 use crate::driver::hba_secret;
 use crate::driver::parameters::{GivenConfiguration, ValidationExtent};
 
-/// Bound of a statement and of the reload.
+/// Timeout of a statement and of the reload.
 const BOUND: Duration = Duration::from_secs(5);
-/// Bound of a read of the control file.
+/// Timeout for reading the control file.
 const CONTROL: Duration = Duration::from_secs(10);
 
 /// Writes the configuration for the present role and reloads it. If PostgreSQL refuses new parameters, the former
@@ -51,7 +51,7 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
     // PostgreSQL accepts connections, so a rewound directory is consistent by now and needs no particular leader any
     // more.
     context.promise.update(|promise| promise.catching_up = None).await?;
-    // Asked on a session opened after the reload.
+    // Query in a session that was opened after the reload.
     let session = Session::open(&context.layout, BOUND).await?;
     let pending = pending_restart(&session).await?;
     let version: String = session.value("read the version", "SHOW server_version", &[]).await?;
@@ -75,8 +75,8 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
     Ok(())
 }
 
-/// The least values that parameters of this member may have (P19). A primary has none, because it is lowered first. A
-/// standby needs what its log demands, which sinks after the primary was lowered.
+/// The minimum values of this member's parameters. A primary has none, because it is lowered first. A standby needs the
+/// values that its WAL requires, which drop after the primary was lowered (P19).
 pub(in crate::driver) async fn parameter_floors(
     context: &Context,
     recovers: bool,

@@ -27,7 +27,7 @@ const BOUND: Duration = Duration::from_secs(60);
 /// After this long the rest waits for the next attempt, because other maintenance cannot start meanwhile.
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// Creates and drops what is wanted, as far as there is time.
+/// Creates and drops the wanted roles and databases until the time limit is reached.
 pub(in crate::driver) async fn apply_databases(context: &Context) -> anyhow::Result<()> {
     let run = context.server_facts.get().run;
     let Some(version) = context.cluster_config.get().databases else { return Ok(()) };
@@ -96,7 +96,7 @@ fn limited_text(error: &anyhow::Error) -> String {
     format!("{error:#}").chars().take(Applied::ERROR).collect()
 }
 
-/// Reads what is wanted: nothing if the Secret is gone.
+/// Reads the wanted roles and databases. A missing Secret means that there are none.
 async fn read_wanted(context: &Context) -> anyhow::Result<WantedObjects> {
     let name = names::databases_secret(&context.config.cluster);
     let secret = context.calls.get::<Secret>(&context.config.namespace, &name).await?;

@@ -1,8 +1,8 @@
 //! The first start of a new data directory, before the record names it.
 //!
-//! Whatever PostgreSQL refuses of the spec shows here: parameters, libraries, access rules, more memory than there
-//! is, the names of role and database, the user's own SQL. The record still says that there is no data, so all of it
-//! may be corrected. Must never let a client in, nor leave a process running.
+//! This start reveals every part of the spec that PostgreSQL refuses: parameters, libraries, access rules, too much
+//! memory, role and database names, the user's SQL. The record still says that there is no data, so the user can
+//! correct all of it. Must never let a client in, nor leave a process running.
 
 use anyhow::{bail, ensure};
 use ha::{Names, StopMode};
@@ -15,7 +15,7 @@ use crate::driver::context::Context;
 use crate::driver::init_attempt::Attempt;
 use crate::driver::parameters::ValidationExtent;
 
-/// Starts PostgreSQL behind a closed gate, creates roles and the database, runs the user's SQL and checks, and stops it cleanly.
+/// Starts PostgreSQL with a closed gate, creates roles and the database, runs the user's SQL and checks, then stops it.
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,
@@ -53,8 +53,8 @@ async fn try_out(context: &Context, binaries: &Binaries, attempt: &Attempt) -> a
     stop::stop_postgres(context, StopMode::Fast).await
 }
 
-/// What is wrong with the user's lines of `pg_hba.conf`. The server checks the file without loading it, because they
-/// would let clients in.
+/// Returns the errors in the user's `pg_hba.conf` lines. The server checks the file without loading it, because those
+/// lines would let clients in.
 async fn refused_access(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;

@@ -1,4 +1,4 @@
-//! Finds where a member's log has left the leader's, by the record's history alone.
+//! Finds where a member's WAL diverged from the leader's, using only the record's history.
 
 use ha::{Lsn, Position, Record, Timeline};
 
@@ -55,7 +55,7 @@ mod tests {
         assert_eq!(fork_point(&line, Timeline(1)), Some(at(1, 500)));
         assert_eq!(fork_point(&line, Timeline(2)), Some(at(2, 900)));
         assert_eq!(fork_point(&line, Timeline(3)), None, "the same timeline");
-        // 2 was promoted from 1 and came to nothing: 3 left 1 too, later or earlier.
+        // Timeline 2 forked from 1 and was abandoned. Timeline 3 also forked from 1, later or earlier.
         assert_eq!(fork_point(&with(&[(2, 1, 500), (3, 1, 700)]), Timeline(2)), Some(at(1, 500)));
         assert_eq!(fork_point(&with(&[(2, 1, 500), (3, 1, 300)]), Timeline(2)), Some(at(1, 300)));
         assert_eq!(fork_point(&line, Timeline(9)), None, "unknown");

@@ -9,11 +9,11 @@ use postgres::settings::{GateState, Settings};
 use crate::driver::context::Context;
 
 const BOUND: Duration = Duration::from_secs(5);
-/// Waiting clients get this much time to connect before the postmaster is asked anything, because it accepts nobody
-/// meanwhile.
+/// Time for waiting clients to connect before the agent queries the postmaster, which accepts no connections while it
+/// handles that query.
 const QUIET: Duration = Duration::from_millis(250);
 
-/// Opens the gate of a primary, if the known record still names this very life and the fence was read.
+/// Opens the gate of a primary, if the known record still names this boot and the fence was read.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
@@ -27,7 +27,7 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // The promise may not say that this life leads: a seal was interrupted, or an older agent did not write it (§2).
+    // The promise may not name this boot as leader: a seal was interrupted, or an older agent did not write it (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
@@ -49,7 +49,7 @@ pub(super) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // The gate counts as open only after this has succeeded. If the act is replaced before, it is due again; a
+    // The gate counts as open only after this succeeds. If the act is replaced earlier, it becomes due again; a
     // promotion closes the gate anyway.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, BOUND).await?;
@@ -57,8 +57,8 @@ pub(super) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Closes the gate of the named successor while the leader stops (§4 step 6). Its promotion finds the gate closed
-/// then, and the others can attach when it begins.
+/// Closes the gate of the named successor while the leader stops. The gate is then already closed for the promotion,
+/// and the peers can attach as soon as it begins (§4 step 6).
 pub(super) async fn close_to_succeed(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let facts = context.server_facts.get();
@@ -70,8 +70,8 @@ pub(super) async fn close_to_succeed(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Dropped if the closing is interrupted. Nobody knows then what the server was given, so it gets the whole
-/// configuration again.
+/// A guard that is dropped if closing the gate is interrupted. The server's configuration is then unknown, so the guard
+/// has it written again in full.
 struct ResendOnDrop<'a>(&'a Context);
 
 impl Drop for ResendOnDrop<'_> {
@@ -80,7 +80,7 @@ impl Drop for ResendOnDrop<'_> {
     }
 }
 
-/// Clients wait, so the postmaster reloads at once, and is asked afterwards whether it has read the file.
+/// Reloads at once, because clients are waiting, and only then verifies that the postmaster has read the file.
 async fn reload_opened(context: &Context, settings: &Settings) -> anyhow::Result<()> {
     settings.write_hba(&context.layout).await?;
     context.postmaster.reload()?;

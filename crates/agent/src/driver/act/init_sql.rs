@@ -23,12 +23,12 @@ use crate::driver::context::Context;
 use crate::driver::init_attempt::{Attempt, InitSql};
 use crate::driver::record::KnownRecord;
 
-/// Bound of the connection.
+/// Timeout of the connection.
 const CONNECT: Duration = Duration::from_secs(60);
-/// How long a statement may do nothing at all. It may wait for another server, from which it copies data.
+/// How long a statement may go without progress. It may be waiting to copy data from another server.
 const STALLED: Duration = Duration::from_secs(900);
 
-/// Reads these files, and refuses what cannot run before anything is created.
+/// Reads the files and rejects those that cannot run, before anything is created.
 pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
     let mut read = Vec::new();
     for file in files {
@@ -52,7 +52,7 @@ pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::
     Ok(read)
 }
 
-/// Runs the files in their order, until another member has initialised the cluster or the spec has changed.
+/// Runs the files in order. Aborts if another member has initialised the cluster or the spec has changed.
 pub(super) async fn run_files(context: &Context, attempt: &Attempt) -> anyhow::Result<()> {
     if attempt.sql.is_empty() {
         return Ok(());
@@ -84,8 +84,7 @@ async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::
     Ok(())
 }
 
-/// Resolves when this attempt is not needed any more: a long script would keep the member from what is to be done
-/// instead.
+/// Resolves when this attempt is no longer needed, so that a long script does not block the member's next act.
 pub(super) async fn wait_until_outdated(context: &Context, attempt: &Attempt) -> &'static str {
     let (mut record, mut files) = (context.record.subscribe(), context.cluster_config.subscribe());
     let is_initialised =
@@ -105,7 +104,7 @@ async fn wait_until<T>(seen: &mut watch::Receiver<T>, is_so: impl Fn(&T) -> bool
     }
 }
 
-/// An object's key, for people.
+/// A key of a ConfigMap or Secret, as error messages name it.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     kind: &'static str,
@@ -138,7 +137,7 @@ enum Unreadable {
     NotText,
 }
 
-/// `kubectl create configmap --from-file` puts what is no UTF-8 into `binaryData`.
+/// `kubectl create configmap --from-file` puts files that are not UTF-8 into `binaryData`.
 fn of_config_map(at: &ObjectKey, map: ConfigMap) -> Result<String, Unreadable> {
     let texts = map.data.unwrap_or_default().into_iter().map(|(key, text)| (key, ByteString(text.into())));
     of_key(at, map.binary_data.unwrap_or_default().into_iter().chain(texts).collect())

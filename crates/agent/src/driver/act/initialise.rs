@@ -1,9 +1,8 @@
 //! Creates the first data directory of a cluster, and removes it again if another member was faster.
 //!
-//! PostgreSQL starts on it once before it is recorded (`first_start.rs`). So whatever is wrong with the spec shows
-//! while there is no data, and the next attempt begins anew with the corrected spec. The user's own SQL
-//! (`init_sql.rs`) is part of an attempt. Must never touch a directory that was part of a recorded cluster (S6): the
-//! promise says so before and after.
+//! PostgreSQL starts on the directory once before it is recorded (`first_start.rs`). So mistakes in the spec show while
+//! there is no data, and the next attempt starts over with the corrected spec. Each attempt includes the user's SQL
+//! (`init_sql.rs`). Must never touch a directory that, according to the promise, was part of a recorded cluster (S6).
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use crate::driver::init_attempt::Attempt;
 
 /// initdb takes seconds; a slow disk may need minutes.
 const INITDB: Duration = Duration::from_secs(600);
-/// Reading the control file.
+/// Timeout for reading the control file.
 const CONTROL: Duration = Duration::from_secs(10);
 
 /// Creates the first data directory on an empty volume. The promise says `Unrecorded` before the first file exists,
@@ -65,7 +64,7 @@ pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Ensures that the Secrets that the first start needs are there.
+/// Fails unless all Secrets for the first start exist.
 fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
     let (known, cluster) = (context.cluster_config.get(), &context.config.cluster);
     let secrets = [
@@ -142,8 +141,8 @@ pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this is one of several copies that members made of the same backup, which have one identifier, and no commit
-/// rests on it. Then the leader's copy is the cluster, and this one was never part of it.
+/// Whether this directory is a spare restore on which no commit depends. Members that restore the same backup get the
+/// same system identifier, but only the leader's copy becomes the cluster.
 fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> bool {
     wanted.restore.is_some() && !record.electorates.iter().any(|electorate| electorate.members.contains(me))
 }

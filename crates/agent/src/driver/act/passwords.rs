@@ -1,7 +1,7 @@
 //! The leader applies changed Secrets, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` tells a changed Secret from a changed password. This runs after the gate has opened, so that
-//! clients do not wait for it. Messages must never contain a password.
+//! `postgres::passwords` distinguishes a changed Secret from a changed password. This runs after the gate has opened,
+//! so that clients do not wait for it. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;

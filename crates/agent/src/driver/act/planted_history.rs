@@ -1,4 +1,4 @@
-//! Planted timeline history files leave PostgreSQL only the recorded timeline to choose in a promotion (I11, P11).
+//! Plants timeline history files, so that a promotion can choose only the recorded timeline (I11, P11).
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use postgres::timeline_history::planted_files;
 
 use crate::driver::context::Context;
 
-/// Bound of a read of the control file.
+/// Timeout for reading the control file.
 const CONTROL: Duration = Duration::from_secs(10);
 
 /// Plants timeline history files, so that PostgreSQL can choose no other timeline (I11, P11). The promise lists them
@@ -26,9 +26,8 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// Forgets the planted history after a promotion if all of it is of timelines below the chosen one (P11). Otherwise
-/// the next start decides what to do with it. An agent that finds a primary which the agent before it has promoted
-/// does the same.
+/// After a promotion, removes the planted timelines from the promise if all are below the chosen one. Otherwise the
+/// next start handles them. A restarted agent also calls this when it finds an already promoted primary (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -13,7 +13,7 @@ use crate::driver::context::Context;
 
 const BOUND: Duration = Duration::from_secs(10);
 
-/// Creates what is missing for these members.
+/// Creates the missing roles and slots of these members.
 pub(super) async fn prepare_members(context: &Context, members: &BTreeSet<MemberId>) -> anyhow::Result<()> {
     let wanted: BTreeSet<Incarnation> = members.iter().map(|member| member.incarnation).collect();
     let session = context.session().await?;

@@ -1,4 +1,4 @@
-//! What an act writes into the promise before anything rests on it (§2, I3).
+//! Updates of the promise that an act must make durable before anything depends on them (§2, I3).
 
 use anyhow::ensure;
 use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
@@ -6,8 +6,7 @@ use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
 use super::record_checks::ensure_recorded_leader;
 use crate::driver::context::Context;
 
-/// Stores in the promise the record that was won, and that this life leads, before anything rests on it (§4 step 5,
-/// §2).
+/// Stores the won record in the promise and marks this boot as leader, before anything depends on that (§4 step 5, §2).
 pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyhow::Result<()> {
     let record = record.clone();
     context
@@ -24,8 +23,8 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
     Ok(())
 }
 
-/// Promises durably to acknowledge nothing of an epoch below `below`. `has_ended_its_lead`: this life has led, and
-/// leads no more.
+/// Promises durably to acknowledge nothing of an epoch below `below`. `has_ended_its_lead`: this boot was the leader
+/// and has stopped leading.
 pub(super) async fn promise_seal(
     context: &Context,
     below: Epoch,
@@ -43,7 +42,7 @@ pub(super) async fn promise_seal(
     Ok(())
 }
 
-/// Ensures that this upstream may be followed, and promises durably to follow it. From here on the server may stream.
+/// Checks that this upstream may be followed, and stores that in the promise. Only then may the server stream.
 pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();
@@ -67,7 +66,7 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // `keep` never replaces a newer record: this one may have been put back by somebody, and names the same leader.
+    // This may be an old record that somebody restored, with the same leader. `keep` never replaces a newer one.
     promise.keep(record, me, boot);
 }
 

@@ -1,8 +1,7 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! What is written while the gate is closed counts as part of the first record: the quorum flushes it before any
-//! client sees it (I13). What a user has dropped since is not created again. [`super::passwords`] applies later
-//! passwords.
+//! Writes behind the closed gate count as part of the first WAL record: the quorum flushes them before any client sees
+//! them. Objects that a user has dropped are not created again. [`super::passwords`] applies later passwords (I13).
 
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use crate::driver::context::Context;
 /// CREATE DATABASE copies a template.
 const BOUND: Duration = Duration::from_secs(60);
 
-/// Whether the role and the database exist, or existed before a user has dropped them. A promoted standby has what
-/// its former primary was given. Secrets that have changed since are applied after the gate has opened.
+/// Whether the role and the database exist, or existed until a user dropped them. A promoted standby inherits them from
+/// its former primary. Secrets that have changed since are applied after the gate has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
     const THERE: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";
@@ -30,7 +29,7 @@ pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyh
     Ok(there || StoredPassword::read(session, Account::Application(&init.owner)).await?.was_applied())
 }
 
-/// Creates what was never created.
+/// Creates the roles and the database, unless they were created before.
 pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let PasswordSecrets { superuser, app } =
         context.cluster_config.get().secrets().context("the Secrets with the passwords were not read yet")?;

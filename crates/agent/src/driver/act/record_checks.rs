@@ -1,4 +1,4 @@
-//! What the record must say before an act does something that cannot be undone.
+//! Checks of the record that precede an irreversible act.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::driver::context::Context;
 const READ_TRIES: usize = 10;
 const READ_PAUSE: Duration = Duration::from_millis(200);
 
-/// Reads the record afresh and ensures that the token still holds: this very life leads, in the token's epoch and on
-/// its timeline. Later changes by this leader, such as another electorate, do not matter.
+/// Reads the record again and checks that the token is still valid: this boot leads, in the token's epoch and on its
+/// timeline. Later changes by this leader, such as another electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
     ensure_won(context, fence, &record)?;
     Ok(record)
 }
 
-/// The same without a read, by the record that the won swap itself has brought.
+/// Like [`ensure_still_won`], but without a read: uses the record that the won swap returned.
 pub(super) fn known_won_record(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = context.record.get().record().cloned().context("the record is not known")?;
     ensure_won(context, fence, &record)?;
@@ -74,9 +74,9 @@ pub(super) async fn ensure_still_leads(
     Ok(record)
 }
 
-/// Ensures that the leader's data may replace this member's. The record must still name it, and it must announce that
-/// its epoch is committed, or cannot be without the members that have to rewind first, and that its control file
-/// shows its timeline (I12, P22).
+/// Checks that the leader's data may replace this member's. The record must still name the leader. The leader must
+/// announce that its control file shows its timeline, and that its epoch is either committed or cannot be committed
+/// until other members have rewound (I12, P22).
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let may = context
@@ -88,7 +88,7 @@ pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> 
     Ok(record)
 }
 
-/// Ensures that the record names this leader in this life and epoch.
+/// Checks that the record names this leader with the same boot and epoch.
 pub(super) fn ensure_recorded_leader(context: &Context, upstream: &Upstream) -> anyhow::Result<Record> {
     let state = context.record.get();
     let record = state.record().cloned().or_else(|| context.promise.get().last_record);

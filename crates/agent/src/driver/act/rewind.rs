@@ -1,8 +1,8 @@
 //! Rewinds a stopped, diverged directory to a state in the leader's past.
 //!
-//! Must never begin before the leader announces that it may: its epoch is committed, or cannot be without this
-//! member, and its control file shows its timeline (I12, P22). Must never leave a half-rewound directory without a
-//! durable mark: it must not be started (§4 step 10).
+//! Must never begin before the leader allows it: the leader's control file shows its timeline, and its epoch is
+//! committed or needs this member to commit (I12, P22). A half-rewound directory must always have a durable mark, so
+//! that it is never started (§4 step 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use super::record_checks::ensure_may_be_copied;
 use crate::driver::context::Context;
 use crate::driver::findings::update_diverged_wal;
 
-/// How long the program may do nothing, such as while the source lists its files. It may copy everything, and if it
-/// is ended too early, the member has to clone.
+/// How long `pg_rewind` may go without progress, such as while the source lists its files. It may have to copy
+/// everything, and if it is killed too early, the member has to clone.
 const STALLED: Duration = Duration::from_secs(900);
 
-/// Reading the control file.
+/// Timeout for reading the control file.
 const CONTROL: Duration = Duration::from_secs(10);
 
 pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {
@@ -52,7 +52,7 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
         Rewound::From { diverged } => tracing::info!(?diverged, "rewound"),
         Rewound::NotRequired => tracing::info!("no rewind was needed"),
     }
-    // The directory is a standby's from now on, whatever the source's was.
+    // Make the directory a standby's, regardless of the source's role.
     postgres::standby_mode::prepare_standby_start(&context.layout).await?;
     context
         .promise
@@ -65,9 +65,9 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     Ok(())
 }
 
-/// Keeps aside what the rewind throws away, until the user deletes it (§4 step 10). In asynchronous mode it may be
-/// the only copy of acknowledged commits, so there is no rewind if it cannot be kept. In quorum mode it holds nothing
-/// that was acknowledged, and a member that cannot come back would be worse.
+/// Saves the WAL that the rewind discards, until the user deletes it. In asynchronous mode it may be the only copy of
+/// acknowledged commits, so a failure to save it prevents the rewind. In quorum mode it holds no acknowledged commit,
+/// so the rewind goes ahead (§4 step 10).
 async fn keep_diverged(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
     let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
     let fork = fork_point(record, control.reached());

@@ -1,6 +1,6 @@
 //! Seals a member: stops the stream, stores the promise, and finds the end of the log (§4 step 3, I2, I3).
 //!
-//! Must never promise before the stream is surely stopped, never report before the promise is durable, and never unseal.
+//! Must never promise before the stream has stopped, never report before the promise is durable, and never unseal.
 
 use std::time::Duration;
 
@@ -22,17 +22,16 @@ const STREAM: Duration = Duration::from_secs(2);
 /// table. The next decision tries again.
 const STALLED: Duration = Duration::from_secs(120);
 
-/// Seals below `below`.
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
     if context.postmaster.current_state().is_gone() {
-        // PostgreSQL does not run, and every start is one without an upstream.
+        // No stream has to be stopped: PostgreSQL is down, and it starts without an upstream.
         promise_seal(context, below, has_ended_its_lead(context).await).await?;
         return Ok(());
     }
     if context.rejects_connections().await {
         return rejecting_standby::seal(context, below).await;
     }
-    // To save time, the connection that tells the timeline is opened while the stream stops.
+    // To save time, open the connection that reports the timeline while the stream stops.
     let mut connection = ReplicationConnection::new(&context.layout);
     let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM));
     match stopped {
@@ -48,7 +47,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
         }
     }
     context.server_facts.update(|facts| (facts.upstream, facts.detached) = (None, true));
-    // The end counts only when the promise is durable as well. It is reported as soon as it is stored here.
+    // Storing the end reports it to the peers, so store it only after the promise is durable.
     let (promised, end) =
         tokio::join!(promise_seal(context, below, false), measure_end_of_log(context, &mut connection));
     promised?;
@@ -92,8 +91,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this life led and has stopped PostgreSQL cleanly, so that it leads no more once it is sealed (§2). Unknown
-/// counts as no: then a later life waits for the others, and nothing is lost.
+/// Whether this boot was the leader and stopped PostgreSQL cleanly, so that the seal ends its leadership. Unknown
+/// counts as no, which is safe: a later boot then waits for its peers (§2).
 async fn has_ended_its_lead(context: &Context) -> bool {
     let led_by_this_life =
         context.promise.get().led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped);

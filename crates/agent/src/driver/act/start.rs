@@ -1,8 +1,8 @@
 //! Starts PostgreSQL: as a standby at any time, as a primary only with a fresh token.
 //!
 //! Must never start a half-rewound directory, never leave planted history behind for a standby (P11), and never start
-//! without `standby.signal` unless a fresh read of the record names this very life and the control file shows the
-//! recorded timeline (§4, "Every start as primary"; P24).
+//! without `standby.signal` unless a fresh read of the record names this boot and the control file shows the recorded
+//! timeline (§4, "Every start as primary"; P24).
 
 use std::ffi::OsString;
 use std::sync::PoisonError;
@@ -31,13 +31,13 @@ const CONTROL: Duration = Duration::from_secs(10);
 /// How long the start of a standby is watched. It may take longer, because it may need its upstream to become
 /// consistent.
 const WATCH_STANDBY: Duration = Duration::from_secs(3);
-/// How long PostgreSQL may do nothing before it answers, such as in a library that waits for something. Recovery has
-/// no time limit; a stop or a seal replaces the act.
+/// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery itself has no
+/// time limit; a stop or a seal replaces the act.
 const STALLED: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(25);
 
-/// Starts a standby that streams from nobody. Only after a rewind it streams from the leader that it was rewound to,
-/// because it would never become consistent without.
+/// Starts a standby without an upstream. The exception is a rewound directory: it streams from the leader that it was
+/// rewound to, because it needs that WAL to become consistent.
 pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     launch_standby(context).await?;
     let state = context.parameters.get();
@@ -48,7 +48,7 @@ pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     tokio::time::timeout(WATCH_STANDBY, wait_for_session(context)).await.unwrap_or(Ok(()))
 }
 
-/// The same without waiting whether it comes up.
+/// Like [`start_standby`], but does not wait for the server to come up.
 pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
     let (binaries, control) = ensure_startable(context).await?;
     remove_planted_history(context).await?;
@@ -59,7 +59,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
         let upstream = if let Some(upstream) = rewound_to {
             upstream
         } else {
-            // An earlier agent process has rewound it.
+            // An earlier agent process rewound the directory.
             let state = context.record.get();
             upstream_after_rewind::recorded_leader(
                 state.record(),
@@ -68,8 +68,8 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Do not start it before there is such a leader: it would never become consistent, and nothing would give it
-        // one later.
+        // Do not start without such a leader: the server would never become consistent, and would not get an upstream
+        // later.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;
@@ -101,7 +101,7 @@ pub(super) async fn start_primary(
         fence.timeline(),
     );
     context.server_facts.reset();
-    // A primary may start with lower parameters than before. The standbys follow it down (P19).
+    // A primary may start with lower parameters than before. The standbys lower theirs afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
@@ -167,7 +167,7 @@ pub(super) async fn launch_postmaster(context: &Context, binaries: &Binaries) ->
     launch_with_parameters(context, binaries, &[]).await
 }
 
-/// The same with parameters such as `archive_mode=on`, which win over the configuration files.
+/// Launches the postmaster with parameters, such as `archive_mode=on`, that override the configuration files.
 pub(super) async fn launch_with_parameters(
     context: &Context,
     binaries: &Binaries,
@@ -186,8 +186,8 @@ pub(super) async fn launch_with_parameters(
     Ok(())
 }
 
-/// Waits until the server answers, for as long as it recovers. If it does nothing any more, it is stopped. If it has
-/// never run with its parameters, the last good ones come back.
+/// Waits until the server accepts connections, as long as recovery makes progress. If it stalls, kills the server and
+/// restores the last parameters that it has run with.
 pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     match run_unless_stalled(wait_for_session(context), context.sample_server_work("recovering", STALLED))
         .await
@@ -203,7 +203,7 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Waits until a session can be opened. If the server ends before, that is an error.
+/// Waits until a session can be opened. Fails if the server exits first.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
     let began = clock::now();
     let mut state = context.postmaster.watch_state();

@@ -1,11 +1,11 @@
 //! Stops PostgreSQL, cleanly or at once.
 //!
-//! Fencing is always immediate and kills every process (§5, P7). A clean stop sends the last record to the standbys,
-//! but does not wait for those that cannot take it: archiving is held before it (P17), and it ends when every
-//! walsender has ended, or 200 ms after the shutdown checkpoint. If nothing moves any more, it becomes immediate.
-//! Before that checkpoint is durable, a walsender must not be ended if its standby could take over: the standby would
-//! lack the record that allows it to. A walsender that is stuck in the middle of a write may be ended, because its
-//! standby reads nothing, and it keeps the checkpoint waiting (`crates/postgres/tests/servers/planned_stop.rs`).
+//! Fencing is always immediate and kills every process (§5, P7). A clean stop first pauses archiving (P17). It sends
+//! the last WAL record to the standbys, and ends when every walsender has exited, or 200 ms after the shutdown
+//! checkpoint. If it stalls, it becomes immediate. Until that checkpoint is durable, a walsender must not be terminated
+//! if its standby could take over, because the standby needs the checkpoint record for that. A walsender that is stuck
+//! in a write may be terminated: its standby reads nothing, and it blocks the checkpoint
+//! (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may do nothing, and how long the standbys have for the rest after the shutdown checkpoint.
-/// Most stops take a tenth of a second (P17), but one that writes its checkpoint goes on.
+/// How long a clean stop may go without progress, and how long the standbys get after the shutdown checkpoint. Most
+/// stops take 100 ms, but a stop that is still writing its checkpoint is not interrupted (P17).
 const STALLED: Duration = Duration::from_secs(10);
-/// Bound of a statement.
+/// Timeout of a statement.
 const BOUND: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
 const ARCHIVE: Duration = Duration::from_secs(2);
@@ -35,21 +35,21 @@ const ARCHIVE: Duration = Duration::from_secs(2);
 const CAUGHT_UP: Duration = Duration::from_millis(200);
 /// How long the checkpointer may take to end. It writes the cumulative statistics last.
 const CHECKPOINTER_END: Duration = Duration::from_millis(50);
-/// After this long a stop is slow, and the control file is read to see what it waits for; and how often.
+/// After `SLOW`, the agent polls the control file every `POLL` to find out what the stop is waiting for.
 const SLOW: Duration = Duration::from_millis(250);
 const POLL: Duration = Duration::from_millis(20);
 
 /// How long a walsender may take to send what was written before the stop. After that it counts as stuck.
 const SENT: Duration = Duration::from_millis(100);
-/// Between two signals to a stuck walsender: the first only ends the write that it is in.
+/// Pause between signals to a stuck walsender. The first signal only interrupts its current write.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct WalsenderProcess {
     process: ProcessHandle,
-    /// It has not sent what was written before the stop, because its standby reads nothing.
+    /// The walsender has not sent all WAL from before the stop, because its standby reads nothing.
     stuck: bool,
-    /// It serves a member that keeps up and can take over.
+    /// The walsender's standby keeps up and can take over.
     can_take_over: bool,
 }
 
@@ -140,11 +140,11 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     }))
 }
 
-/// Ends a stop that has done its work: the shutdown checkpoint is durable, and the standbys that can take it have it.
-/// What would follow is waiting for a frozen standby, and rejecting clients, each after a TLS handshake.
+/// Cuts a stop short once the shutdown checkpoint is durable and the responsive standbys have it. The server would
+/// otherwise only wait for a frozen standby, and reject each client after a TLS handshake.
 ///
-/// Not in asynchronous mode, where a standby's position decides what is lost: there only the stop's own time limit
-/// ends it.
+/// This does not apply in asynchronous mode, where a standby's position decides what is lost. There, only the stop's
+/// own time limit applies.
 async fn end_early(context: &Context, last: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
     let waits_for_a_position = context.settings()?.durability.mode == DurabilityMode::Async;
     let Some(AwaitedProcesses { checkpointer, streams }) =
@@ -162,8 +162,8 @@ async fn end_early(context: &Context, last: Option<AwaitedProcesses>) -> anyhow:
             how = "a standby did not take the last record in time";
         }
     }
-    // The checkpointer has written that checkpoint when it ends: before the walsenders end, up to PostgreSQL 17, or
-    // right after them. From 18 on the walsender of a frozen standby keeps it waiting.
+    // The checkpointer's exit proves that the checkpoint is written. Up to PostgreSQL 17 it exits before the
+    // walsenders. From 18 on it exits after them, so the walsender of a frozen standby blocks it.
     let written = match &checkpointer {
         Some(checkpointer) => {
             tokio::time::timeout(CHECKPOINTER_END, checkpointer.wait_for_end()).await.is_ok()
@@ -186,7 +186,7 @@ async fn wait_for_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Ends stuck walsenders, again and again until the checkpoint has come; never if no other standby could take over.
+/// Keeps terminating stuck walsenders until the checkpoint is written, but only if another standby can take over.
 async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     if !streams.iter().any(|stream| stream.can_take_over) {
         return std::future::pending().await;
@@ -199,8 +199,7 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Waits until the control file shows the shutdown checkpoint. Only after that the postmaster tells walsenders to
-/// finish.
+/// Waits until the control file shows the shutdown checkpoint. Only then does the postmaster ask walsenders to finish.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {
@@ -208,8 +207,8 @@ async fn wait_for_shutdown_checkpoint(context: &Context) {
     }
 }
 
-/// Resolves when a stop does not get on: nothing is written although its checkpoint is not durable yet, or the rest
-/// takes too long after it.
+/// Resolves when a stop stalls: it writes nothing although its checkpoint is not durable yet, or it takes too long
+/// after the checkpoint.
 async fn wait_until_too_late(context: &Context) {
     let written_late = async {
         tokio::time::sleep(STALLED).await;

@@ -1,16 +1,16 @@
 //! Which leader a rewound directory streams from when it is started. It is not consistent before it has that leader's
 //! WAL.
 //!
-//! The record and the leader's own announcement decide. Must never name a leader with another log: that log may lack
-//! what this directory holds, and nobody can measure it before it is consistent (P12, I11). The tests also show what
-//! a member announces of itself meanwhile: nothing that an election or a commit could rest on (I2).
+//! The record and the leader's announcement decide. Must never choose a leader on another timeline: its WAL may lack
+//! changes in this directory, which cannot be checked before the directory is consistent (P12, I11). The tests also
+//! show that the member meanwhile announces nothing that an election or a commit could depend on (I2).
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use ha::{MemberId, MemberName, Peer, Record, Timeline, Upstream};
 
-/// The recorded leader, if it was heard in the life that the record names.
+/// The recorded leader, if it has sent an announcement from the boot that the record names.
 pub(super) fn recorded_leader(
     record: Option<&Record>,
     own: &MemberId,
@@ -83,16 +83,16 @@ mod tests {
 
     #[test]
     fn i2_what_is_not_consistent_reports_no_end_and_confirms_no_flush() {
-        // It answers nobody, so that is all that the probe can say.
+        // The server accepts no connections, so the probe can only report `Starting`.
         let starting = said(Postgres::Starting);
         assert_eq!((starting.condition, &starting.report), (Condition::Starting, &None));
         assert_eq!((starting.flushed, starting.timeline, &starting.streams_from), (None, None, &None));
         assert_eq!(starting.sealed_below, Epoch(5), "the seal itself holds");
-        // Whatever its control file says of its end.
+        // The stopped server reports no position either, even if its control file has one.
         let end = Position { timeline: Timeline(1), lsn: Lsn(100) };
         let stopped = Stopped { timeline: Timeline(1), was_standby: false, clean: true, end: Some(end) };
         assert_eq!(said(Postgres::Stopped(stopped)).report, None);
-        // Once it answers it is consistent, and its end is measured like any other's.
+        // A server that accepts connections is consistent, so its end of WAL is measured as usual.
         let Postgres::Standby(mut seen) = standby(None) else { panic!("a standby") };
         assert_eq!(said(Postgres::Standby(seen.clone())).report, None);
         seen.end = Some(end);

@@ -7,7 +7,7 @@ use api::{Repository, RepositoryStatus};
 use jiff::Timestamp;
 use tokio::sync::{Notify, watch};
 
-/// Characters of a problem that the resource's schema has room for.
+/// Maximum length of a problem in the resource's schema, in characters.
 pub(crate) const PROBLEM: usize = 1000;
 
 /// Shared by the task that pushes WAL to a repository and the task that makes its backups.
@@ -31,7 +31,7 @@ pub(crate) struct DestinationState {
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,
-    /// When that segment was last written to. It stands still while the archive has a gap.
+    /// When that segment was last written to. Does not advance while the archive has a gap.
     pub(crate) archived_until: Option<Timestamp>,
     pub(crate) archive_problem: Option<String>,
     pub(crate) backup_problem: Option<String>,

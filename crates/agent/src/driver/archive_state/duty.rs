@@ -1,20 +1,20 @@
 //! Decides whether a member archives a finished file of `pg_wal`, keeps it, or lets PostgreSQL remove it.
 //!
-//! Names of segments are their order: eight digits for the timeline, sixteen for the position.
+//! Segment names sort in WAL order: eight digits for the timeline, sixteen for the position.
 
 use ha::{Epoch, Timeline};
 
 /// What this member does with finished segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::driver) enum Duty {
-    /// The cluster has no repository, or only restores from it: they may go.
+    /// Segments may be removed: the cluster has no repository, or only restores from it.
     Nothing,
-    /// It leads: they are pushed.
+    /// This member leads and pushes the segments.
     Push { epoch: Epoch, timeline: Timeline },
-    /// They stay until the leader says that the archive reaches so far. None: nobody has said anything yet.
+    /// Keep all segments: the leader has not yet reported how far the archive reaches.
     #[default]
     Keep,
-    /// The same, with what the leader says.
+    /// Keep the segments after `archived`, the last one that the leader reported as archived.
     KeepBeyond { archived: String },
 }
 
@@ -31,8 +31,8 @@ pub(in crate::driver) enum Verdict {
 
 /// Decides by the name alone.
 pub(in crate::driver) fn judge(duty: &Duty, file: &str) -> Verdict {
-    // The rest of a timeline that ended within a segment. The next timeline begins with a copy of it, and two members may have
-    // different ones, of which the archive would refuse the second for ever (B4).
+    // A `.partial` file is the last, incomplete segment of a timeline; the next timeline begins with a copy of it. Two
+    // members may have different versions, and the archive would refuse the second one for ever (B4).
     if file.ends_with(".partial") {
         return Verdict::Done;
     }

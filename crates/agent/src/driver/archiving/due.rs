@@ -1,7 +1,7 @@
 //! Decides which backup is due now, and when the next one will be.
 //!
-//! The repository's own list of backups is all that counts: what another leader has made is not made again, and what nobody has
-//! made since its time is made up for, once.
+//! Only the repository's list of backups counts. A backup that another leader made is not repeated, and a missed
+//! schedule is caught up once.
 
 use api::backups::BackupRequest;
 use api::cron::Cron;
@@ -20,8 +20,8 @@ pub(super) struct Due {
     pub(super) request: Option<String>,
 }
 
-/// The backup that is needed now, if any: the first one, one after a gap in the archive, or what schedules and people ask for.
-/// Of several, it is the largest, which stands in for the others. `requests`: those that no backup was made for.
+/// The backup that is due now: the first one, one after a gap in the archive, or a scheduled or requested one. If
+/// several are due, the largest kind covers the others. `requests` are those without a backup yet.
 pub(super) fn due(
     info: &Info,
     has_gap: bool,
@@ -53,7 +53,7 @@ pub(super) fn request_of(backup: &backup::Backup) -> Option<&String> {
     backup.annotation.as_ref()?.get(REQUEST)
 }
 
-/// When a schedule comes next.
+/// The next time at which a schedule is due.
 pub(super) fn next(schedules: &[Schedule], now: Timestamp) -> Option<Timestamp> {
     schedules.iter().filter_map(|schedule| cron(schedule)?.next(now)).min()
 }

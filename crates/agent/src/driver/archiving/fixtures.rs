@@ -3,7 +3,7 @@
 use backup::{Backup, Kind, LsnRange, Range, Sizes, Stored, Timestamps, Version};
 use jiff::Timestamp;
 
-/// One that took ten seconds.
+/// A backup that took ten seconds.
 pub(super) fn backup(kind: Kind, start: Timestamp) -> Backup {
     let start = start.as_second();
     Backup {

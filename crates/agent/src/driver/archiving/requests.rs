@@ -1,6 +1,6 @@
 //! Answers the `archive_command` of PostgreSQL, which asks for one file after another (`crate::archive_command`).
 //!
-//! A connection that is closed ends the work for it: PostgreSQL is about to stop.
+//! When a connection closes, its request is abandoned: PostgreSQL is about to stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) async fn serve(context: Arc<Context>) {
 fn listen(context: &Context) -> anyhow::Result<UnixListener> {
     let (directory, socket) = (&context.archiving.directory, context.archiving.socket());
     std::fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
-    // Of an earlier life of this agent.
+    // An earlier agent process may have left the socket behind.
     let _ = std::fs::remove_file(&socket);
     UnixListener::bind(&socket).with_context(|| format!("listening on {}", socket.display()))
 }
@@ -110,8 +110,8 @@ async fn archive(context: &Context, file: &str) {
     }
 }
 
-/// Whether segments that wait for the archive take more than their share of the volume (B5): as much as those that wait for
-/// absent standbys may take. An archive that still `advances` gets half as much again, to catch up after a burst of writes.
+/// Whether unarchived segments exceed their share of the volume, which equals the share for absent standbys. An archive
+/// that still `advances` gets 50% more, to catch up after a burst of writes (B5).
 async fn is_too_much(context: &Context, advances: bool) -> bool {
     let (Some(retention), Some(size)) = (context.retention(), context.known_segment_size.get().copied())
     else {

@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kubernetes::endpoint_slices::{IpFamily, Route, Target};
 use kubernetes::pods::PodFacts;
 
-/// A standby that was not heard for so long is taken out of `pgread`.
+/// A standby that was not heard for this long is taken out of `pgread`.
 const SILENT: Duration = Duration::from_secs(5);
 
 /// Both Services' routes.
@@ -48,7 +48,7 @@ pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
     DesiredRoutes { write: route(&wanted.services.write), read: route(&wanted.services.read), families }
 }
 
-/// This very boot leads with an open gate, and `pgwrite` already points here.
+/// This boot leads with an open gate, and `pgwrite` already points here.
 pub(super) struct ServingLeader<'a> {
     pub(super) record: &'a Record,
     pub(super) primary: &'a Primary,
@@ -64,14 +64,14 @@ impl<'a> ServingLeader<'a> {
     }
 }
 
-/// Whether the record names this very boot.
+/// Whether the record names this boot.
 fn names_this_boot(record: &Record, view: &View) -> bool {
     record.leader.as_ref().is_some_and(|leader| {
         leader.member() == view.member && leader.boot == view.boot && leader.pod_uid == view.pod_uid
     })
 }
 
-/// The epoch that this very boot leads, or will in a moment, while `pgwrite` does not say so yet.
+/// The epoch that this boot leads or is about to lead, if `pgwrite` does not show it yet.
 pub(super) fn epoch_to_publish(view: &View) -> Option<Epoch> {
     let RecordView::Known { record, .. } = &view.record else { return None };
     (names_this_boot(record, view) && view.route != ha::Route::Here { epoch: record.epoch })
@@ -169,7 +169,7 @@ mod tests {
         Walsender { streaming: true, flushed: Some(Lsn(flushed)) }
     }
 
-    /// Everything that `readers` looks at; each case changes one thing.
+    /// All inputs of `readers`; each case changes one of them.
     struct Seen {
         view: View,
         primary: Primary,

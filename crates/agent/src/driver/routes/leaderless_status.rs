@@ -1,7 +1,7 @@
-//! What the resource's status says while nobody leads (K19): the problems of the members that are there, and the parameters
-//! that their PostgreSQL refuses.
+//! What the resource's status says while nobody leads (K19): the problems of the members that are there, and the
+//! parameters that their PostgreSQL refuses.
 //!
-//! One of them writes for all. It changes only the problems: who led last, and what was seen then, stays.
+//! One member writes for all. It changes only the problems, and keeps the rest of the last leader's status.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use super::own_pod::OwnPod;
 use super::status;
 use crate::peers::Notes;
 
-/// Nothing is written earlier, because an election or a restart is over by then.
+/// Delay before the first write. An election or a restart is over by then.
 const LASTS: Duration = Duration::from_secs(15);
-/// A member that was not heard for so long does not write either.
+/// A member that was silent for this long is not expected to write the status.
 const SILENT: Duration = Duration::from_secs(5);
 
 /// Problems by member.
@@ -32,7 +32,7 @@ pub(in crate::driver) struct ReportedProblem {
     recovering: bool,
 }
 
-/// Since when nobody leads, and what was written of it.
+/// Since when there is no leader, and which problems were written.
 #[derive(Debug, Default)]
 pub(super) struct LeaderlessStatus {
     since: Option<Instant>,
@@ -55,7 +55,7 @@ impl LeaderlessStatus {
         let since = *self.since.get_or_insert(now);
         let own = &view.member.name;
         let first = there().all(|peer| *own < peer.announcement.member.name);
-        // Before there is data, nobody is about to lead again.
+        // A cluster that never had a leader has no election or restart to wait for.
         let never_led = matches!(&view.record, RecordView::Known { record, .. } if record.leader.is_none());
         if (now.since(since) < LASTS && !never_led) || !first {
             return None;
@@ -82,7 +82,6 @@ impl LeaderlessStatus {
         *self = Self::default();
     }
 
-    /// Notes what was written.
     pub(super) fn set_written(&mut self, problems: ProblemsByMember) {
         self.written = problems;
     }
@@ -165,7 +164,7 @@ mod tests {
         ReportedProblem { problem: Some(text.to_owned()), ..ReportedProblem::default() }
     }
 
-    /// What `view`'s own member says.
+    /// The announcement of the member that `view` belongs to.
     fn own(view: &View) -> Announcement {
         Announcement::compose(view, &ha::Decision::default(), "10.0.0.1", Instant(0))
     }

@@ -1,8 +1,8 @@
 //! Reads the slice of `pgwrite` while PostgreSQL is still being promoted.
 //!
-//! A member that has followed for hours has no open connection to the API server. To open one takes some 50 ms on a
-//! busy node, just when every client waits for this slice. Publishing must never wait for this read, and only uses it
-//! as the version to write over ([`Slices::publish_over`], S5).
+//! A long-running standby has no open connection to the API server. Opening one takes about 50 ms on a busy node, just
+//! when every client waits for this slice. Publishing must never wait for this read, and only uses it as the version to
+//! write over ([`Slices::publish_over`], S5).
 
 use std::future::Future;
 

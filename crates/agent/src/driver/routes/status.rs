@@ -13,7 +13,7 @@ use kubernetes::{Calls, FieldManager};
 use super::desired::ServingLeader;
 use crate::peers::Notes;
 
-/// Characters of a refusal that the resource's schema has room for.
+/// Maximum length of a refusal in the resource's schema, in characters.
 const REFUSAL: usize = 1000;
 
 /// After this much silence a member's agent is reported as not heard. A restart takes less.
@@ -61,7 +61,7 @@ pub(super) fn leader_status(
                 },
                 recovering: findings.is_some_and(|it| it.recovering)
                     && (own || heard_lately(view, &member, now)),
-                // Only the leader compares them; a former leader may still send an old result.
+                // Only the leader compares passwords; a former leader may still send an old result.
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),
@@ -89,7 +89,7 @@ pub(super) fn leader_status(
     }
 }
 
-/// Why PostgreSQL refuses the parameters of this member, as far as there is room for it.
+/// Why PostgreSQL refuses this member's parameters, truncated to the schema's limit.
 pub(super) fn refusal(said: &Announcement) -> Option<String> {
     said.parameters_refused.as_ref().map(|why| why.chars().take(REFUSAL).collect())
 }
