@@ -48,6 +48,7 @@ pub enum Leadership {
     },
     /// It must end its work now, before the deadline.
     Ending {
+        /// The deadline by `CLOCK_BOOTTIME`.
         until: Instant,
         epoch: u64,
     },
