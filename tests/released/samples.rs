@@ -1,8 +1,8 @@
-//! Reads what released versions wrote, for the tests of the code that reads it today.
+//! Reads samples that released versions wrote, to test that the current code can still read them.
 //!
-//! A format is kept when today's type takes every sample and writes all of it again: a field that was renamed, or whose
-//! type has changed, is refused or lost on the way. Each package includes this file by its path, since cargo runs tests in
-//! the package's directory.
+//! A format is compatible if the current type parses every sample and serialises it again without loss. A renamed or
+//! retyped field fails this round trip. Each package includes this file by its path, since cargo runs tests in the
+//! package's directory.
 
 #![allow(dead_code, reason = "each package reads its part")]
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const RELEASED: &str = "../../tests/released";
 
-/// What every released version has in this folder.
+/// The samples in `folder` of every released version.
 pub(crate) fn samples(folder: &str) -> Vec<PathBuf> {
     let versions = entries(Path::new(RELEASED)).into_iter().map(|version| version.join(folder));
     let found: Vec<_> =
@@ -29,17 +29,16 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The text of a sample.
 pub(crate) fn text(sample: &Path) -> String {
     std::fs::read_to_string(sample).unwrap_or_else(|error| panic!("{}: {error}", sample.display()))
 }
 
-/// A sample as a value of today's type.
+/// Parses a sample file as the current type.
 pub(crate) fn read<T: DeserializeOwned>(sample: &Path) -> T {
     parse(sample, &text(sample))
 }
 
-/// What is inside a sample as a value of today's type.
+/// Parses `text`, which comes from the file `sample`, as the current type.
 pub(crate) fn parse<T: DeserializeOwned>(sample: &Path, text: &str) -> T {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{}: {error}", sample.display()))
 }
@@ -52,14 +51,14 @@ pub(crate) fn assert_kept<T: DeserializeOwned + Serialize>(sample: &Path, text: 
     value
 }
 
-/// Everything that `released` says, `today` says too.
+/// Asserts that `today` contains every value of `released`.
 pub(crate) fn assert_says(sample: &Path, released: &Value, today: &Value) {
     if let Some(lost) = lost("", released, today) {
         panic!("{}: {lost}", sample.display());
     }
 }
 
-/// The first thing that `released` says and `today` does not.
+/// Describes the first value of `released` that is missing or different in `today`.
 fn lost(path: &str, released: &Value, today: &Value) -> Option<String> {
     match (released, today) {
         (Value::Object(released), Value::Object(today)) => released.iter().find_map(|(name, value)| {

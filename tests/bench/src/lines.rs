@@ -10,34 +10,25 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A file of them.
+/// A file with one JSON value per line.
 #[derive(Debug)]
 pub(crate) struct Lines(File);
 
 impl Lines {
     /// Opens the file, or creates it.
-    ///
-    /// # Errors
-    /// When it cannot be opened.
     pub(crate) fn open(file: &Path) -> Result<Self> {
         file.parent().map_or(Ok(()), std::fs::create_dir_all).context("make a directory for the lines")?;
         let opened = OpenOptions::new().create(true).read(true).append(true).open(file);
         Ok(Self(opened.with_context(|| format!("open {}", file.display()))?))
     }
 
-    /// Uses the standard input: a program that runs in another root file system gets its file that way.
-    ///
-    /// # Errors
-    /// When there is none.
+    /// Uses standard input as the file. A program that runs in another root file system receives its file that way.
     pub(crate) fn from_stdin() -> Result<Self> {
         let own = std::io::stdin().as_fd().try_clone_to_owned().context("there is no standard input")?;
         Ok(Self(File::from(own)))
     }
 
-    /// Reads all lines. A line that cannot be read, such as one that was cut off, is left out with a warning.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Reads all lines. Skips a malformed line, such as a truncated one, with a warning.
     pub(crate) fn read<L: DeserializeOwned>(&mut self) -> Result<Vec<L>> {
         let mut found = Vec::new();
         for (number, line) in self.text()?.lines().enumerate() {
@@ -49,10 +40,7 @@ impl Lines {
         Ok(found)
     }
 
-    /// Appends one line and flushes it. When the last line was cut off, adds a newline first.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Appends one line and flushes it. If the last line is truncated, adds a newline first.
     pub(crate) fn append<L: Serialize>(&mut self, line: &L) -> Result<()> {
         let text = self.text()?;
         let start = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };

@@ -1,6 +1,6 @@
-//! Measures what does not need a rig with nodes; `cargo xtask bench` starts it and says where everything is.
+//! Benchmarks that need no rig with nodes. `cargo xtask bench` starts this program and passes it all paths.
 //!
-//! Results are printed beside their targets, but a missed target is no error.
+//! Results are printed beside their targets, but a missed target is not an error.
 
 #![allow(clippy::cast_precision_loss, reason = "figures are told with a few digits")]
 
@@ -18,9 +18,9 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "matriarch-bench")]
 enum Bench {
-    /// The operator with ever more clusters.
+    /// Measures the operator with a growing number of clusters.
     Scale(scale::Arguments),
-    /// What an agent costs its server.
+    /// Measures how much an agent slows its server down.
     Overhead(overhead::Arguments),
 }
 

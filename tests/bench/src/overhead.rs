@@ -1,15 +1,15 @@
-//! What an agent costs its server: commits of a pair of members with agents and quorum against the same servers bare.
+//! Measures an agent's overhead: compares the commit rate of two members with that of the same servers without agents.
 //!
-//! Two members form as they do in pods: supervisors, agents, a quorum of one. Their directories are copied, and the bare
-//! pair is nothing but the same servers started on the copies, by the same start command, with the same configuration
-//! files, certificates and `synchronous_standby_names`; that the settings in force are equal is checked, not assumed.
+//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The bare pair runs on copies
+//! of their directories, with the same start command, configuration files, certificates and
+//! `synchronous_standby_names`. The benchmark checks that the effective settings are equal.
 //!
-//! Both pairs run all the time, and pgbench (`simple-update`, prepared) drives their primaries in turns of two seconds: a
-//! machine that others use as well differs from minute to minute by more than an agent can cost. What the agents take
-//! while it is the bare pair's turn falls on that pair too; it is what they take at rest, which is measured after each
-//! repetition: memory and computing time of each agent and supervisor.
+//! Both pairs run all the time. pgbench (`simple-update`, prepared) alternates between their primaries every two
+//! seconds, because the speed of a shared machine varies by more than an agent's overhead. The idle agents therefore
+//! also use resources during the bare pair's turn, so each repetition ends by measuring the memory and CPU time of
+//! every idle agent and supervisor.
 //!
-//! Targets: at least 97 % of the bare pair's commits; an agent of at most 20 MiB that takes less than 1 % of a core.
+//! Targets: at least 97 % of the bare pair's commits; an agent uses at most 20 MiB and less than 1 % of a core.
 
 mod bare;
 mod idle;
@@ -36,12 +36,12 @@ use repetition::{Bench, Line};
 pub(crate) enum Storage {
     /// A file system of the machine: a commit waits for its disk.
     Disk,
-    /// Memory: a commit waits for nothing, so that all of an agent's computing shows.
+    /// Memory: commits do not wait for a disk, so the agent's CPU use has its full effect.
     Memory,
 }
 
 impl Storage {
-    /// A directory there in which a server may write.
+    /// A directory on this storage that a server may write to.
     fn directory(self) -> PathBuf {
         PathBuf::from(match self {
             Self::Disk => "/var/lib/postgresql",
@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
     /// How long each number of clients writes on each primary, in turns of two seconds.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(2..=3600))]
     seconds: u64,
-    /// How long the agents' pair does nothing, in seconds.
+    /// How long the idle agents are measured, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=3600))]
     idle: u64,
     /// How many repetitions.
@@ -76,10 +76,7 @@ pub(crate) struct Arguments {
     table: bool,
 }
 
-/// Measures, then prints the table of the whole file, which is standard input.
-///
-/// # Errors
-/// When something cannot be measured.
+/// Measures, then prints the table of all results in the file. The file is passed as standard input.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let mut lines = Lines::from_stdin()?;
     if !arguments.table {
@@ -119,9 +116,9 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
     Ok(())
 }
 
-/// Bound of one question to a server.
+/// Timeout of one query.
 const ASK: Duration = Duration::from_secs(10);
-/// How long a pair may take to come up or to go. Generous: it only catches a hang.
+/// Timeout for starting a pair and for slow statements. It is generous because it only has to catch a hang.
 const BOUND: Duration = Duration::from_secs(180);
-/// Between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(100);

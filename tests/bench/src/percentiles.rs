@@ -1,6 +1,6 @@
-//! Percentiles of the nearest rank: every figure was measured, none is between two.
+//! Nearest-rank percentiles, so that every figure is a measured value and none is interpolated.
 
-/// The percentile of these values, in any order; `None` of none.
+/// The values need not be sorted. Returns `None` if there are none.
 pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, percent: usize) -> Option<f64> {
     let mut sorted: Vec<f64> = values.into_iter().collect();
     sorted.sort_by(f64::total_cmp);
@@ -8,7 +8,7 @@ pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, percent: usize) 
     sorted.get(rank - 1).copied()
 }
 
-/// In words for a table.
+/// Formats a value for a table cell.
 pub(crate) fn figure(value: Option<f64>, decimals: usize) -> String {
     value.map_or_else(|| "–".to_owned(), |value| format!("{value:.decimals$}"))
 }

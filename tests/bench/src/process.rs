@@ -1,11 +1,11 @@
-//! What the kernel says of a process: memory and computing time.
+//! Reads the memory and CPU time of a process from `/proc`.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-/// Linux tells computing times to programs in hundredths of a second, whatever its own clock is.
+/// Linux reports CPU times in hundredths of a second, regardless of the kernel's tick rate.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Memory of a process in KiB.
@@ -17,18 +17,12 @@ pub(crate) struct Memory {
     pub(crate) peak: u64,
 }
 
-/// Of a process that runs.
-///
-/// # Errors
-/// When there is no such process.
+/// Fails if the process does not exist.
 pub(crate) fn memory(pid: u32) -> Result<Memory> {
     Ok(Memory { resident: status(pid, "VmRSS")?, peak: status(pid, "VmHWM")? })
 }
 
-/// Resident memory in KiB behind which there is no file.
-///
-/// # Errors
-/// When there is no such process.
+/// Resident memory that is not file-backed, in KiB. Fails if the process does not exist.
 pub(crate) fn anonymous(pid: u32) -> Result<u64> {
     status(pid, "RssAnon")
 }
@@ -51,31 +45,28 @@ pub(crate) fn children(pid: u32) -> Result<Vec<u32>> {
     Ok(text.split_whitespace().filter_map(|word| word.parse().ok()).collect())
 }
 
-/// What a process is called by whoever started it.
+/// The process's `argv[0]`.
 pub(crate) fn name(pid: u32) -> Option<String> {
     let text = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let name = text.split(|byte| *byte == 0).next()?;
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-/// Computing time of a process and of its threads so far, of the program and of the kernel for it.
-///
-/// # Errors
-/// When there is no such process.
+/// The user and system CPU time of all threads of a process. Fails if the process does not exist.
 pub(crate) fn computed(pid: u32) -> Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("read the computing time of process {pid}"))?;
     ticks(&text).and_then(|ticks| TICK.checked_mul(ticks)).context("a line of times that has none")
 }
 
-/// The name, in parentheses, may hold anything.
+/// Sums `utime` and `stime`. Fields are counted from the last `)`, because the process name may contain any character.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());
     times.next()??.checked_add(times.next()??)
 }
 
-/// Cores that were busy for it, of one: 0.01 is one percent of a core.
+/// CPU usage as a fraction of one core: 0.01 is one percent.
 pub(crate) fn cores(computed: Duration, during: Duration) -> f64 {
     computed.as_secs_f64() / during.as_secs_f64()
 }

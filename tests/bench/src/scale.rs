@@ -1,4 +1,4 @@
-//! What the operator takes with 1, 20, 200 clusters, and how soon an edit has its effect.
+//! Measures the operator's resource usage with 1, 20 and 200 clusters, and how soon an edit takes effect.
 //!
 //! Runs a real etcd, API server and controller manager without nodes, and the static program of the operator with the
 //! arguments and rights of the chart. [`stand_ins`] write what agents would write. Each repetition starts the operator
@@ -62,7 +62,7 @@ pub(crate) struct Arguments {
 /// # Errors
 /// When something cannot be measured.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    // Once, by its name from here: measuring changes the directory.
+    // Open the file first: its path may be relative, and `measure` changes the working directory.
     let mut lines = Lines::open(&arguments.out)?;
     if !arguments.table {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -91,7 +91,7 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
     let program =
         arguments.operator.as_deref().context("which operator? `cargo xtask bench scale` says it")?;
     let program = std::path::absolute(program).context("where this is")?;
-    // Definitions and charts are found from a package's directory.
+    // The paths of CRDs and charts are relative to a package's directory.
     std::env::set_current_dir("tests/bench").context("this is not the root of the tree")?;
     let world = World::new("scale").await;
     ensure_no_clusters(&world).await?;
@@ -110,7 +110,7 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
     Ok(())
 }
 
-/// Brings so many clusters into being, with an operator of its own.
+/// Creates clusters until there are `size`, using a separate operator process that is not measured.
 async fn grow(installation: &Installation, stand_ins: &mut StandIns, size: u32) -> Result<()> {
     let operator = installation.start()?;
     operator.wait_until_leading().await?;
@@ -119,7 +119,7 @@ async fn grow(installation: &Installation, stand_ins: &mut StandIns, size: u32) 
     operator.end().await
 }
 
-/// The operator looks after every namespace, so nobody else's clusters may be there.
+/// The operator watches all namespaces, so any other cluster would distort the result.
 async fn ensure_no_clusters(world: &World) -> Result<()> {
     let all = Api::<api::PostgresCluster>::all(world.calls.client().clone());
     let there = all.list(&ListParams::default()).await.context("list clusters")?;
@@ -127,7 +127,7 @@ async fn ensure_no_clusters(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Bytes of a program say which build was measured.
+/// The size of the binary identifies the build that was measured.
 fn size_of(program: &Path) -> u64 {
     std::fs::metadata(program).map(|it| it.len()).unwrap_or_default()
 }

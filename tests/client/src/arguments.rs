@@ -15,11 +15,11 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(name = "matriarch-client", version)]
 pub(crate) enum Command {
-    /// Writes (and reads, with --read-host) until it is told to stop; exits 0 then.
+    /// Writes (and reads, with --read-host) until it is stopped, then exits with 0.
     Write(Box<write::Write>),
     /// Reads only.
     Read(read::Read),
-    /// Compares logs with the database; exits 1 when a promise is broken, 2 when that cannot be judged.
+    /// Compares logs with the database. Exits with 1 if a guarantee is violated, with 2 if the check cannot run.
     Check(check::Check),
     /// Prints a summary of one log.
     Summary(check::SummaryOf),

@@ -1,4 +1,4 @@
-//! The content of a log: who writes what and how, and each attempt with its times and its outcome.
+//! The content of a log: the writer's identity, and each attempt with its times and its outcome.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,13 +12,12 @@ use crate::outcome::{Failure, Outcome};
 pub(crate) struct Attempt {
     /// The attempt's number, from 1.
     pub(crate) n: i64,
-    /// What became of it.
     pub(crate) outcome: Outcome,
     /// When it began, in microseconds since 1970 by the steady clock.
     pub(crate) began: u64,
     /// When its outcome was known, by the same clock.
     pub(crate) ended: u64,
-    /// What the wall clock said when its outcome was known, in microseconds since 1970.
+    /// The wall-clock time when the outcome was known, in microseconds since 1970.
     #[serde(default)]
     pub(crate) wall: u64,
     /// The server that answered.
@@ -39,12 +38,12 @@ pub(crate) struct Attempt {
     /// The SQLSTATE of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<Box<str>>,
-    /// A failure in words.
+    /// The error message of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) text: Option<Box<str>>,
 }
 
-/// What an acknowledgement tells about the server.
+/// The details that the server returns with an acknowledgement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// The server's address; none over a Unix socket.
@@ -80,7 +79,7 @@ impl Attempt {
         }
     }
 
-    /// Who answered, as one identity.
+    /// The server that answered, identified by address and port.
     pub(crate) fn member(&self) -> Option<Member> {
         self.server.map(|address| Member { address, port: self.port.unwrap_or_default() })
     }
@@ -103,18 +102,15 @@ impl fmt::Display for Member {
     }
 }
 
-/// What a journal is about.
+/// Describes the writer or reader that a journal belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// The writer's name, as in its rows.
     pub(crate) writer: String,
-    /// How it connects.
     pub(crate) mode: Mode,
-    /// Where.
     pub(crate) host: String,
-    /// The table, also the beginning of the names of the other tables.
+    /// The table's name, which is also the prefix of the other workloads' tables.
     pub(crate) table: String,
-    /// What it writes.
     #[serde(default)]
     pub(crate) workload: Workload,
     /// How many accounts or lists there are.
@@ -135,14 +131,13 @@ pub(crate) enum Mode {
     Fresh,
     /// One connection, as long as it lasts.
     Kept,
-    /// One connection, and every next one to the same address, whatever the name leads to by then.
+    /// One connection, which always reconnects to the same address, even if the name resolves differently by then.
     Pinned,
     /// A reader with a new connection for each query.
     Read,
 }
 
 impl Mode {
-    /// The word in logs.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Fresh => "fresh",
@@ -162,7 +157,7 @@ pub(crate) enum Workload {
     /// Single rows.
     #[default]
     Rows,
-    /// Transfers between accounts, whose sum is kept.
+    /// Transfers between accounts, whose total stays constant.
     Transfers,
     /// Appends to lists.
     Appends,
@@ -171,7 +166,6 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// The word in logs.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Rows => "rows",

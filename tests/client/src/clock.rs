@@ -1,9 +1,9 @@
-//! Two clocks for every line of the log.
+//! The two clocks that timestamp every line of a log.
 //!
-//! `now` is steady: wall time is read once, later instants are that plus what the monotonic clock says, so a step of the
-//! wall clock cannot make a gap appear or vanish. `wall` is what the wall clock says at that moment. The anchor tells
-//! where a log's steady time began on the machine's monotonic clock: logs of several processes of one boot are put on
-//! one axis exactly, whatever the wall clock did between their starts (`clock::tests`).
+//! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the wall clock
+//! cannot create or hide a gap. `wall` reads the wall clock directly. The anchor records both clocks at the start of a
+//! process. With it, the logs of several processes of one boot can be aligned exactly, even if the wall clock was
+//! stepped between their starts.
 
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 static START: OnceLock<Anchor> = OnceLock::new();
 
-/// Where a process's steady time began.
+/// The readings of both clocks when a process first asked for the time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Anchor {
-    /// The machine's boot; empty when it cannot be told.
+    /// The kernel's boot ID; empty if it is unknown.
     pub(crate) boot: String,
     /// The monotonic clock, in microseconds.
     pub(crate) monotonic: u64,
@@ -25,8 +25,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// Microseconds to add to times of `self` to have them on the axis of `other`; none when their clocks cannot be
-    /// compared but by wall time.
+    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` unless both are from the
+    /// same boot; only wall time is comparable then.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;
@@ -52,7 +52,7 @@ pub(crate) fn now() -> u64 {
     anchor.wall + monotonic().saturating_sub(anchor.monotonic)
 }
 
-/// What the wall clock says, in microseconds since 1970.
+/// The wall-clock time, in microseconds since 1970.
 pub(crate) fn wall() -> u64 {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros());
     u64::try_from(wall).unwrap_or(0)

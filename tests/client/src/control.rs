@@ -1,11 +1,11 @@
-//! The HTTP pages by which a test controls a running client, through the pod proxy of the API server.
+//! The HTTP endpoints by which a test controls a running client, through the pod proxy of the API server.
 //!
-//! `/healthz` · `/summary?from=&to=` (microseconds since 1970) · `/stop` (waits for the last attempt) ·
-//! `/report?host=&with=&earlier=yes&format=text` (all logs judged together, by way of another host name if given, with
-//! those of other clients that answer at these addresses, and those that former lives of this one left, as JSON or text) ·
-//! `/observed?from=&to=` (what was seen of each member) ·
-//! `/ask?host=&at=` (who answers there, at that address, and is it in recovery?) ·
-//! `/log` (every line of every log) · `/log?workload=` (of those that write this, or `any`thing).
+//! - `/healthz`, `/summary?from=&to=` (microseconds since 1970), `/stop` (waits for the last attempt).
+//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database, through `host` if given.
+//!   `with` adds the logs of the clients at these addresses, `earlier` this client's logs from before a restart.
+//! - `/observed?from=&to=` returns the observations of each member.
+//! - `/ask?host=&at=` returns which server answers at this host or address, and whether it is in recovery.
+//! - `/log` returns all logs, `/log?workload=` those of one workload; `any` leaves out only the observers' logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,13 +46,12 @@ struct Answer {
     work_mem: String,
 }
 
-/// What the HTTP server uses.
+/// The state of the HTTP server.
 pub(crate) struct Control {
     /// All logs.
     pub(crate) journals: Vec<Arc<Journal>>,
     /// All logs of observers.
     pub(crate) observers: Vec<Arc<Observations>>,
-    /// How to ask the database.
     pub(crate) connector: Arc<Connector>,
     /// Ends the writers.
     pub(crate) stop: watch::Sender<bool>,
@@ -181,7 +180,7 @@ impl Control {
         self.ended().await
     }
 
-    /// What the logs say by themselves, of what ended between these times.
+    /// Summarises the attempts that ended between these times, without querying the database.
     pub(crate) fn summaries(&self, from: Option<u64>, to: Option<u64>) -> Vec<Summary> {
         let summary = |journal: &Arc<Journal>| {
             let until = to.unwrap_or(u64::MAX).min(journal.ended().unwrap_or_else(clock::now));
@@ -202,13 +201,13 @@ impl Control {
             (journal.log(), journal.ended().unwrap_or_else(clock::now))
         };
         let mut journals: Vec<(Log, u64)> = self.journals.iter().map(log).collect();
-        // All of one process are of one clock.
+        // Logs of one process share a clock, so they have no skew.
         let skew = if others.is_empty() { 0 } else { SKEW };
         journals.extend(others.into_iter().map(ended));
         Logs::new(journals, self.observed(None, None), skew).judge(connector).await
     }
 
-    /// Waits until every log is finished; an attempt has a bound for connecting and one for each of its statements.
+    /// Waits until every log is finished. The deadline allows for the timeouts of one last attempt.
     async fn ended(&self) -> anyhow::Result<()> {
         let bounds = self.connector.bounds;
         let deadline =

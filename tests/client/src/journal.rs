@@ -1,8 +1,7 @@
-//! The log of one writer or reader: one line of JSON for each attempt, which the kernel has before the next attempt
-//! starts.
+//! The log of one writer or reader: one JSON line per attempt, written to the kernel before the next attempt starts.
 //!
-//! A line that the kernel has survives the end of this process. [`Durability::Each`] and [`Durability::Every`] also
-//! protect it from a crash of the machine. A last line that is not complete is ignored.
+//! A written line survives a crash of this process. [`Durability::Each`] and [`Durability::Every`] also protect it from
+//! a crash of the machine. An incomplete last line is ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -30,9 +29,8 @@ pub(crate) enum Durability {
 /// A finished log.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
-    /// What it is about.
     pub(crate) identity: Identity,
-    /// Where its times begin.
+    /// Aligns this log's times with those of other logs.
     pub(crate) anchor: Anchor,
     /// Its attempts, in order.
     pub(crate) attempts: Vec<Attempt>,
@@ -47,9 +45,8 @@ struct Head {
     clock: Anchor,
 }
 
-/// Lines in a file of their own.
+/// An append-only file of JSON lines.
 pub(crate) struct Lines {
-    /// Where they are.
     pub(crate) path: PathBuf,
     file: File,
     durability: Durability,
@@ -73,7 +70,7 @@ impl Lines {
         Ok(lines)
     }
 
-    /// Adds a line. It is with the kernel before this returns.
+    /// Appends a line. The kernel has the line when this returns.
     pub(crate) fn add<L: Serialize>(&mut self, line: &L) -> anyhow::Result<()> {
         let mut line = serde_json::to_vec(line)?;
         line.push(b'\n');
@@ -86,7 +83,7 @@ impl Lines {
         if due { self.sync() } else { Ok(()) }
     }
 
-    /// Puts everything on stable storage, unless nobody asked for that.
+    /// Flushes the file to stable storage, except with [`Durability::Kernel`].
     pub(crate) fn sync(&mut self) -> anyhow::Result<()> {
         if self.durability != Durability::Kernel {
             self.file.sync_data().with_context(|| format!("flush {}", self.path.display()))?;
@@ -113,9 +110,7 @@ impl Lines {
 
 /// A log on disk and in memory.
 pub(crate) struct Journal {
-    /// What it is about.
     pub(crate) identity: Identity,
-    /// Where it is.
     pub(crate) path: PathBuf,
     state: Mutex<State>,
 }
@@ -148,7 +143,7 @@ impl Journal {
         Ok(log)
     }
 
-    /// Reads logs that follow each other, each from its first line on.
+    /// Parses concatenated logs, each of which starts with its header line.
     pub(crate) fn parse(lines: &[impl AsRef<str>]) -> anyhow::Result<Vec<Log>> {
         let mut logs: Vec<Log> = Vec::new();
         for (index, line) in lines.iter().enumerate() {
@@ -169,7 +164,7 @@ impl Journal {
         Ok(logs)
     }
 
-    /// Adds an attempt. The line is with the kernel before this returns.
+    /// Appends an attempt. The kernel has the line when this returns.
     pub(crate) fn add(&self, attempt: Attempt) -> anyhow::Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.lines.add(&attempt)?;
@@ -177,19 +172,19 @@ impl Journal {
         Ok(())
     }
 
-    /// Says that there will be no more attempts.
+    /// Marks the log as finished.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.ended.get_or_insert(clock::now());
         state.lines.sync()
     }
 
-    /// When the last attempt ended, if there will be no more.
+    /// When the log was finished, or `None` while the writer runs.
     pub(crate) fn ended(&self) -> Option<u64> {
         self.state.lock().ok().and_then(|state| state.ended)
     }
 
-    /// Looks at all attempts so far, without a copy; the writer waits meanwhile.
+    /// Calls `at` with all attempts so far, without copying them. This blocks the writer.
     pub(crate) fn look<T>(&self, at: impl FnOnce(&[Attempt]) -> T) -> T {
         match self.state.lock() {
             Ok(state) => at(&state.attempts),
@@ -197,7 +192,7 @@ impl Journal {
         }
     }
 
-    /// A copy of all of it so far.
+    /// A copy of the log so far.
     pub(crate) fn log(&self) -> Log {
         Log {
             identity: self.identity.clone(),

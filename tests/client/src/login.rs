@@ -20,7 +20,7 @@ pub(crate) async fn make_cheap(connector: &Connector) -> anyhow::Result<()> {
     stored.map_err(|failure| anyhow::anyhow!("store the password again: {failure:?}"))
 }
 
-/// What PostgreSQL stores (RFC 5803), with one round. The password is taken as it is: ours are plain letters and digits.
+/// The SCRAM verifier (RFC 5803) with one round. The password is not normalised, because ours are alphanumeric.
 fn verifier(password: &[u8], salt: &[u8]) -> String {
     use base64::Engine as _;
     let mac = |key: &[u8], data: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data);

@@ -26,22 +26,21 @@ const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_cat
      ELSE ('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), 1, 8)) \
        ::pg_catalog.bit(32)::int4 END \
      FROM (SELECT pg_catalog.pg_is_in_recovery() AS recovery OFFSET 0) AS s";
-/// For a server that does not tell its timeline.
+/// The fallback query for a server that does not report its timeline.
 const PLAIN: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), \
      pg_catalog.pg_is_in_recovery(), NULL::int4";
 
 /// An observer of one member.
 pub(crate) struct Observer {
-    /// Where it looks; its bounds are those of a look.
+    /// Connects to the member; its timeouts limit each observation.
     pub(crate) connector: Connector,
-    /// What it tells.
     pub(crate) log: Arc<Observations>,
-    /// The pace.
+    /// The interval between observations.
     pub(crate) every: Duration,
 }
 
 impl Observer {
-    /// Looks until `stop` says true. Fails only when the log cannot be written.
+    /// Observes until `stop` is true. Fails only if the log cannot be written.
     pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut kept = None;
         let mut sql = SQL;
@@ -68,7 +67,7 @@ impl Observer {
                 *kept = Some(session);
                 rows.first().map_or_else(|| silent(Listener::Up), answered)
             }
-            // A promotion between two calls of one statement, or a server that tells no timeline at all.
+            // Either a promotion happened in the middle of the statement, or the server cannot report a timeline.
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {
@@ -80,7 +79,7 @@ impl Observer {
         }
     }
 
-    /// Why there is no session.
+    /// Classifies a failure to connect.
     async fn closed(&self, error: &anyhow::Error) -> Look {
         let answer = error
             .chain()

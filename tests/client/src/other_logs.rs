@@ -1,7 +1,7 @@
 //! Fetches the logs of other clients, and reads those that this client left before a restart. Two members that
 //! acknowledged at once, each to another client, show only when all logs are judged together.
 //!
-//! This module never takes a part of a log for all of it (`tests`).
+//! A truncated response is an error, so that a partial log is never mistaken for a complete one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::arguments::check::logs_in;
 use crate::journal::{Journal, Lines, Log};
 use crate::observer::observation::Observations;
 
-/// For all of one client's logs.
+/// Timeout for fetching all logs of one client.
 const FETCH: Duration = Duration::from_secs(30);
 
 /// Every log of the client that answers at this `address:port`, without those of its observers.
@@ -27,7 +27,7 @@ pub(crate) async fn fetch(address: &str) -> anyhow::Result<Vec<Log>> {
     Journal::parse(&lines).with_context(|| format!("read the logs of {address}"))
 }
 
-/// Logs in the directory of these journals that are none of them: what a client left there before it was started again.
+/// Reads the logs from before a restart of this client: all other journals in the directory of `journals`.
 pub(crate) fn earlier(journals: &[Arc<Journal>]) -> anyhow::Result<Vec<Log>> {
     let Some(directory) = journals.first().and_then(|journal| journal.path.parent()) else {
         return Ok(Vec::new());
@@ -35,7 +35,7 @@ pub(crate) fn earlier(journals: &[Arc<Journal>]) -> anyhow::Result<Vec<Log>> {
     let mut logs = Vec::new();
     for path in logs_in(directory)? {
         let own = journals.iter().any(|journal| journal.path == path);
-        // Nothing was attempted before the first line was written.
+        // Skip an empty log: a writer makes no attempt before it has written the header.
         if !own && Lines::read(&path)?.first().is_some_and(|head| !Observations::is_one(head)) {
             logs.push(Journal::read(&path)?);
         }

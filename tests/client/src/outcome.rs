@@ -1,22 +1,21 @@
-//! What became of an attempt, as its client knows it.
+//! The outcome of an attempt, as far as the client can know it.
 //!
 //! Decides between *error* (the server said no before it committed) and *unknown* (the statement was sent and nothing
-//! proves that it was not committed). The rules: an answer of severity ERROR to an autocommitted statement proves
-//! that it was rolled back; FATAL and PANIC end the session and may come after the local commit (P4); a lost
-//! connection and a time-out prove nothing; a WARNING beside a success may be a cancelled wait (P2).
+//! proves that it was not committed). The rules: an answer of severity ERROR to an autocommitted statement proves that
+//! it was rolled back; FATAL and PANIC end the session and may come after the local commit (P4); a lost connection and
+//! a time-out prove nothing; a WARNING beside a success may be a cancelled wait (P2).
 
 use serde::{Deserialize, Serialize};
 use tokio_postgres::error::Severity;
 
-/// What became of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Outcome {
-    /// Acknowledged: must be there exactly once.
+    /// Acknowledged: the write must be in the database exactly once.
     Ok,
-    /// Refused: must not be there.
+    /// Refused: the write must not be in the database.
     Error,
-    /// Nobody knows: may be there or not.
+    /// The write may or may not be in the database.
     Unknown,
 }
 
@@ -25,18 +24,17 @@ pub(crate) enum Outcome {
 pub(crate) enum Failure {
     /// The statement was never sent: there was no session.
     NotSent(anyhow::Error),
-    /// No answer within the client's own time.
+    /// The client's timeout expired.
     TimedOut,
-    /// The answer, or the loss of the connection.
+    /// The server returned an error, or the connection was lost.
     Answered(tokio_postgres::Error),
-    /// Success with a warning on the way: it may be that of a cancelled wait (P2), in any language.
+    /// Success with a warning. Messages may be translated, so any warning counts as a cancelled standby wait (P2).
     Warned {
         /// Its SQLSTATE.
         code: String,
-        /// Its message.
         text: String,
     },
-    /// A transaction that ended before its COMMIT was sent, so nothing of it can be there.
+    /// The transaction failed before its COMMIT was sent, so it cannot have taken effect.
     NotCommitted(Box<Failure>),
 }
 

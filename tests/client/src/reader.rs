@@ -1,4 +1,4 @@
-//! Queries at a steady pace, each on a new connection: who answers, and is that one in recovery?
+//! Queries at a fixed interval, each time on a new connection, which server answers and whether it is in recovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,14 @@ use crate::session::Connector;
 const SQL: &str = "SELECT host(inet_server_addr()), pg_is_in_recovery(), inet_server_port()";
 
 pub(crate) struct Reader {
-    /// Where it reads.
     pub(crate) connector: Arc<Connector>,
-    /// What it tells.
     pub(crate) journal: Arc<Journal>,
-    /// The pace.
+    /// The interval between queries.
     pub(crate) every: Duration,
 }
 
 impl Reader {
-    /// Reads until `stop` says true. Fails only when the log cannot be written.
+    /// Reads until `stop` is true. Fails only when the log cannot be written.
     pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut n = 0;
         while !*stop.borrow() {
@@ -32,7 +30,7 @@ impl Reader {
             let start = Instant::now();
             let began = clock::now();
             let mut attempt = Attempt::ended_now(n, began, self.ask().await);
-            // A read that failed changed nothing, whatever its failure proves.
+            // A read changes nothing, so its outcome is never unknown.
             if attempt.outcome != Outcome::Ok {
                 attempt.outcome = Outcome::Error;
             }

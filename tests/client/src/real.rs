@@ -20,14 +20,14 @@ use tokio::task::JoinHandle;
 use crate::arguments::Command;
 use server::{BOUND, Server, programs};
 
-/// A client that writes, and its pages.
+/// A running client, and the port of its HTTP endpoints.
 struct Running {
     task: JoinHandle<anyhow::Result<ExitCode>>,
     port: u16,
 }
 
 impl Running {
-    /// Starts one; `more` are arguments.
+    /// Starts a client with the additional arguments `more`.
     fn start(logs: &Path, server: &Server, more: &str) -> Self {
         let port = loopback::port().unwrap();
         let line = format!(
@@ -52,7 +52,7 @@ impl Running {
         Ok(body.to_owned())
     }
 
-    /// Waits until every log has so many attempts of this outcome.
+    /// Waits until every log has at least `wanted` attempts with this outcome.
     async fn until(&self, outcome: &str, wanted: u64) {
         let start = Instant::now();
         loop {
@@ -66,7 +66,7 @@ impl Running {
         }
     }
 
-    /// Ends the writers; what everything amounts to.
+    /// Stops the writers and returns the report.
     async fn end(self) -> Value {
         self.page("stop").await.unwrap();
         let report = self.page("report").await.unwrap();
@@ -75,14 +75,14 @@ impl Running {
     }
 }
 
-/// What the command line says of all logs of a directory.
+/// Runs the `check` command on all logs of a directory.
 async fn check(logs: &Path, server: &Server) -> ExitCode {
     let line =
         format!("matriarch-client check --url {} --log-dir {} --format text", server.url(), logs.display());
     Command::try_parse_from(line.split_whitespace()).unwrap().run().await.unwrap()
 }
 
-/// The same, all of it.
+/// Like [`check`], but returns the full report.
 async fn report(logs: &Path, server: &Server) -> Value {
     use crate::arguments::check::{gather, logs_in};
     use crate::session::{Bounds, Connector, target::Target};
@@ -97,11 +97,11 @@ fn writer<'a>(report: &'a Value, prefix: &str) -> &'a Value {
     report["writers"].as_array().unwrap().iter().find(named).unwrap()
 }
 
-/// A slow machine is no failure.
+/// Long timeouts, so that a slow machine does not fail the tests.
 const PATIENT: &str = "--connect-timeout 60s --statement-timeout 60s --observe-timeout 60s";
 const EVERYTHING: &str = "--kept 20ms --fresh 100ms --transfers 20ms --appends 20ms --lists 1 --deletes 20ms";
 
-/// Servers and writers of several tests at once would only wait for each other.
+/// Serialises the tests, whose servers and writers would otherwise slow each other down.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +113,7 @@ async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
         let pinned = format!("--pin 127.0.0.1:{} --sync 100ms", server.port);
         let client = Running::start(logs.path(), &server, &format!("{EVERYTHING} {pinned} {members}"));
         client.until("ok", 15).await;
-        // Whole and locked transfers would stand in each other's way as serialisable ones do; these only show it.
+        // A second client runs serializable transfers, which compete with the first one's for the same accounts.
         let serializable = Running::start(
             logs.path(),
             &server,
@@ -138,7 +138,7 @@ async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
         );
         assert_eq!(check(logs.path(), &server).await, ExitCode::SUCCESS);
 
-        // Acknowledged rows vanish, come twice and come back; money is made; a list is cut.
+        // Damage the data in each way that the check must detect.
         for (broken, count, sql) in [
             ("kept_", "lost", "DELETE FROM t WHERE n = 7"),
             ("kept_", "duplicated", "INSERT INTO t SELECT * FROM t WHERE n = 8"),
@@ -193,7 +193,7 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
         for log in report["writers"].as_array().unwrap() {
             let (unknown, present) = (&log["unknown"], &log["unknown_present"]);
             assert_eq!(log["sqlstates"]["01000"], *unknown, "a warning beside a success: {log}");
-            // Those of before the last ten deletions are gone again.
+            // The `deletes` workload is exempt, because it keeps only its last ten rows.
             let there = log["workload"] == "deletes" || unknown == present;
             assert!(there, "each was committed here, and nobody told its client so: {log}");
         }

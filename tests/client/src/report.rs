@@ -1,6 +1,6 @@
-//! All logs judged together: per log, per kind of connection, per member; as JSON and as text.
+//! The report on all logs: per log, per kind of connection and per member, as JSON and as text.
 //!
-//! It is clean when no promise is broken. What could not be judged is said, and never counted as well.
+//! A report is clean if no guarantee is violated. Anything that could not be checked is listed separately.
 
 mod rows;
 pub(crate) mod summary;
@@ -24,41 +24,40 @@ use summary::{Gap, Summary, summarise};
 /// A summary and a verdict; a reader's verdict is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Judgement {
-    /// The log by itself.
+    /// Statistics from the log alone.
     #[serde(flatten)]
     pub(crate) summary: Summary,
-    /// The database about it.
+    /// The result of comparing the log with the database.
     #[serde(flatten)]
     pub(crate) verdict: Verdict,
 }
 
-/// Everything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Report {
-    /// Whether no promise is broken.
+    /// Whether every guarantee held.
     pub(crate) clean: bool,
-    /// Every broken promise, in words.
+    /// A description of each violation.
     pub(crate) violations: Vec<String>,
-    /// What could not be judged, in words.
+    /// A description of everything that could not be checked.
     pub(crate) unjudged: Vec<String>,
     /// By log.
     pub(crate) writers: Vec<Judgement>,
-    /// The longest stretch without an acknowledgement that any writer of a kind of connection had; those of single rows
-    /// by the connection alone, `kept`, those of others with what they write, `transfers kept`.
+    /// The longest time that any writer went without an acknowledgement, by kind of writer. The key is the connection
+    /// mode (`kept`), preceded by the workload unless that is single rows (`transfers kept`).
     pub(crate) longest_gaps: BTreeMap<String, Gap>,
-    /// Failures of writers by SQLSTATE; `-` where no server said anything.
+    /// Failures of writers by SQLSTATE; `-` counts those without one.
     pub(crate) sqlstates: BTreeMap<String, u64>,
-    /// Who acknowledged.
+    /// The members that acknowledged writes.
     pub(crate) members: Members,
-    /// Who was seen out of recovery.
+    /// The members that were observed out of recovery.
     pub(crate) primaries: Primaries,
     /// What was seen of each member.
     pub(crate) observed: Vec<Observed>,
 }
 
-/// Logs on one axis of time.
+/// Logs whose times are aligned with each other.
 pub(crate) struct Logs {
-    /// By writer, each with when it ended.
+    /// Each writer's log, with its end time.
     pub(crate) journals: Vec<(Log, u64)>,
     /// By member.
     pub(crate) observed: Vec<Observed>,
@@ -67,7 +66,7 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Puts all on the axis of the first; `skew` counts only where clocks are not one.
+    /// Aligns all times with the first log. `skew` applies only if the logs do not share a clock.
     pub(crate) fn new(mut journals: Vec<(Log, u64)>, mut observed: Vec<Observed>, skew: u64) -> Self {
         let anchors = || {
             journals
@@ -77,7 +76,7 @@ impl Logs {
         };
         let axis = anchors().next().cloned().unwrap_or_default();
         let boots: BTreeSet<&str> = anchors().map(|anchor| anchor.boot.as_str()).collect();
-        // A lone log is on its own axis, whatever that is.
+        // A single log has no skew, even if its boot ID is unknown.
         let one = anchors().count() < 2 || (boots.len() == 1 && !boots.contains(""));
         let shift = |anchor: &Anchor| anchor.shift_to(&axis).unwrap_or(0);
         for (log, until) in &mut journals {
@@ -99,7 +98,7 @@ impl Logs {
         Self { journals, observed, skew: if one { 0 } else { skew } }
     }
 
-    /// Asks the database what is there and judges.
+    /// Reads the database and compares it with the logs.
     pub(crate) async fn judge(self, connector: &Connector) -> anyhow::Result<Report> {
         let verdicts = self.verdicts(connector).await?;
         Ok(self.report(verdicts))
@@ -149,7 +148,7 @@ impl Logs {
         Ok(verdicts)
     }
 
-    /// Puts everything together; `verdicts` are those of the journals, in their order.
+    /// Builds the report. `verdicts` must be in the order of the journals.
     pub(crate) fn report(self, mut verdicts: Vec<Verdict>) -> Report {
         let logs: Vec<&Log> = self.journals.iter().map(|(log, _)| log).collect();
         let members = members::judge(&logs, self.skew, &mut verdicts);

@@ -1,4 +1,4 @@
-//! One session, with every statement bounded and every warning noticed.
+//! A database session that applies a timeout to every statement and collects all warnings.
 
 pub(crate) mod target;
 pub(crate) mod tls;
@@ -19,32 +19,30 @@ use crate::outcome::Failure;
 use target::{Resolver, Target};
 use tls::Roots;
 
-/// The bounds of a session.
+/// The timeouts of a session.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
-    /// For the whole of connecting: name, TCP, TLS, authentication.
+    /// Covers name resolution, TCP, TLS and authentication.
     pub(crate) connect: Duration,
     pub(crate) statement: Duration,
 }
 
 /// Makes sessions at one target.
 pub(crate) struct Connector {
-    /// Where.
     pub(crate) target: Target,
-    /// How long anything may take.
     pub(crate) bounds: Bounds,
     tls: Option<Roots>,
     resolver: Resolver,
 }
 
 impl Connector {
-    /// A connector to this target; without TLS only where the URI says so.
+    /// Fails if the URI requires TLS and `tls` is `None`.
     pub(crate) fn new(target: Target, tls: Option<Roots>, bounds: Bounds) -> anyhow::Result<Self> {
         anyhow::ensure!(!target.verify || tls.is_some(), "sslmode=verify-full needs --ca-file");
         Ok(Self { target, bounds, tls, resolver: Resolver::default() })
     }
 
-    /// The same through another host name, or `host:port`.
+    /// A copy that connects to another `host` or `host:port`.
     pub(crate) fn through(&self, host: &str) -> Self {
         Self {
             target: self.target.through(host),
@@ -54,18 +52,18 @@ impl Connector {
         }
     }
 
-    /// The same through another host, and for ever at the address that its name has first.
+    /// Like [`Self::through`], but keeps the first address that the name resolves to.
     pub(crate) fn pinned(&self, host: &str) -> Self {
         Self { resolver: Resolver::once(), ..self.through(host) }
     }
 
-    /// The same through another host, whose address is known.
+    /// Like [`Self::through`], but uses `address` instead of resolving the name.
     pub(crate) fn at(&self, host: &str, address: IpAddr) -> Self {
         let through = self.through(host);
         Self { resolver: Resolver::known(&through.target.host, address), ..through }
     }
 
-    /// The same with another bound for both.
+    /// Sets both timeouts to `bound`.
     pub(crate) fn within(self, bound: Duration) -> Self {
         Self { bounds: Bounds { connect: bound, statement: bound }, ..self }
     }
@@ -109,7 +107,7 @@ impl Warnings {
     }
 }
 
-/// A notice reaches us here before the answer that follows it reaches the caller: both come through this loop, in order.
+/// Polls the connection and collects warnings. A warning is stored before the caller gets the statement's result.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -150,7 +148,7 @@ impl Session {
         self.unless_warned(rows)
     }
 
-    /// Runs statements without parameters as one message within the bound; as [`Session::run`] in everything else.
+    /// Like [`Session::run`], but sends several statements without parameters in one message.
     pub(crate) async fn batch(&self, sql: &str) -> Result<(), Failure> {
         self.warnings.take();
         tokio::time::timeout(self.bound, self.client.batch_execute(sql))

@@ -1,7 +1,7 @@
-//! What the database must contain by a log, against what it contains; and what a log proves by itself.
+//! Compares the contents of the database with what the logs require.
 //!
-//! Every ok exactly once, every definite error absent, unknown either way; rows that nobody attempted are phantoms (S2).
-//! Each verdict is a pure function of logs and rows, with a test in its file in which it is red.
+//! An acknowledged write must exist exactly once and a refused one must be absent; an unknown one may be either. Rows
+//! that nobody attempted are phantoms (S2). Each check is a pure function, with a test in which it finds a violation.
 
 pub(crate) mod appends;
 pub(crate) mod deletes;
@@ -18,10 +18,10 @@ use serde::Serialize;
 use crate::attempt::Attempt;
 use crate::outcome::Outcome;
 
-/// Numbers of examples that a verdict names.
+/// The maximum number of examples in a verdict.
 const EXAMPLES: usize = 20;
 
-/// What was found about a log.
+/// The findings for one log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Verdict {
     /// Acknowledged attempts whose effect is missing.
@@ -30,32 +30,32 @@ pub(crate) struct Verdict {
     pub(crate) duplicated: u64,
     /// Rows that must not be there: refused, deleted, never attempted, or other than what was asked for.
     pub(crate) phantom: u64,
-    /// Those of them that were refused, or deleted and are back.
+    /// The phantoms that were refused, or that reappeared after their deletion.
     pub(crate) resurrected: u64,
     /// Acknowledged attempts whose effect was found.
     pub(crate) found: u64,
-    /// Doubtful attempts that took effect.
+    /// Attempts with an unknown outcome that took effect.
     pub(crate) unknown_present: u64,
-    /// Doubtful attempts that did not.
+    /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that come after one that was acknowledged before they began came before it.
+    /// Appends that precede another append in their list, although they began after it was acknowledged.
     pub(crate) reordered: u64,
-    /// Acknowledged appends at another place than the acknowledged one.
+    /// Appends whose position differs from the acknowledged one.
     pub(crate) moved: u64,
-    /// Places of lists that hold nothing, or more than one append, of all writers.
+    /// List positions that hold no append or several, counted over all writers.
     pub(crate) holes: u64,
-    /// Accounts, and their sum, that do not hold what all transfers that are there make of them.
+    /// Balances that do not match the stored transfers. A wrong total counts too.
     pub(crate) unbalanced: u64,
     /// Acknowledgements of a member after another one had acknowledged on a later timeline.
     pub(crate) stale: u64,
-    /// How long that went on, in milliseconds, from the first acknowledgement on the later timeline.
+    /// The time from the first acknowledgement on the later timeline to the last stale one.
     pub(crate) stale_ms: u64,
-    /// The first numbers of each kind that went wrong.
+    /// The first violations, each with its kind and attempt number.
     pub(crate) examples: Vec<String>,
 }
 
 impl Verdict {
-    /// The broken promises, with how often each was broken.
+    /// The violated guarantees, each with its count.
     pub(crate) fn violations(&self) -> Vec<(&'static str, u64)> {
         let all = [
             ("acknowledged and lost", self.lost),
@@ -71,7 +71,6 @@ impl Verdict {
         all.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 
-    /// Whether nothing went wrong.
     #[cfg(test)]
     pub(crate) fn is_clean(&self) -> bool {
         self.violations().is_empty()
@@ -89,7 +88,7 @@ impl Verdict {
         self.note(what, n);
     }
 
-    /// What rows (number, count) say by themselves: none twice, and none that nobody attempted.
+    /// Records duplicated rows and rows that nobody attempted. `rows` maps attempt numbers to counts.
     fn note_rows(&mut self, rows: &BTreeMap<i64, i64>, outcomes: &BTreeMap<i64, Outcome>, in_flight: i64) {
         for (&n, &count) in rows {
             if count > 1 {
@@ -103,9 +102,9 @@ impl Verdict {
     }
 }
 
-/// Compares a log of single rows with those that are there (number, count).
+/// Compares a log of single rows with the database. `rows` maps attempt numbers to counts.
 ///
-/// One number above the last logged one may be there: it was on its way when the log was cut.
+/// The row after the last logged attempt may exist, because it may have been in flight when the log ended.
 pub(crate) fn compare(attempts: &[Attempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
     let outcomes: BTreeMap<i64, Outcome> =

@@ -1,9 +1,8 @@
-//! What a writer writes, and the statements that write it.
+//! The workloads and their SQL statements.
 //!
-//! Every attempt has an identity, writer and number, that is written with it: so one whose outcome is unknown can be
-//! told later as there or not, and one that is there twice shows, for which there is no unique constraint on purpose.
-//! Every acknowledgement names the server and the timeline that gave it. What an attempt writes is a function of its
-//! number, so that what is there can be compared with what was asked for.
+//! Every attempt stores its writer and number, so the check can later find out whether it took effect. These columns
+//! have no unique constraint on purpose, so that duplicates show. Every acknowledgement names its server and timeline.
+//! The data of an attempt is a function of its number, so the check can recompute it and compare it with the database.
 
 mod prepare;
 
@@ -16,29 +15,29 @@ use crate::attempt::{Answer, Identity, Workload};
 use crate::outcome::Failure;
 use crate::session::Session;
 
-/// What each account holds at first.
+/// The initial balance of each account.
 pub(crate) const INITIAL: i64 = 1000;
-/// A row of [`Workload::Deletes`] is deleted by the attempt that has this much higher a number.
+/// In [`Workload::Deletes`], attempt `n + KEPT_FOR` deletes row `n`.
 pub(crate) const KEPT_FOR: i64 = 10;
 
-/// Address, port and timeline of the server, the last as it writes it: the first eight digits of its WAL file's name.
+/// The server's address and port. [`TIMELINE`] takes its timeline from the first eight digits of the WAL file's name.
 const WHO: &str = "pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port()";
 const TIMELINE: &str = "('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), \
                         1, 8))::pg_catalog.bit(32)::int4";
 
-/// How transfers keep out of each other's way.
+/// How concurrent transfers are isolated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Isolation {
     /// Row locks, taken in one order.
     Locks,
-    /// SERIALIZABLE, without locks of their own.
+    /// SERIALIZABLE, without explicit locks.
     Serializable,
 }
 
-/// What this server's acknowledgements can name.
+/// The capabilities of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dialect {
-    /// Whether it tells its timeline.
+    /// Whether the server can report its timeline.
     pub(crate) timeline: bool,
 }
 
@@ -78,7 +77,7 @@ impl Plan {
             Isolation::Serializable => "SERIALIZABLE",
         };
         Self {
-            // A client that was cut off within its transaction must not keep its locks for as long as TCP takes.
+            // A client that is cut off in a transaction must not keep its locks until TCP times out.
             begin: format!(
                 "BEGIN ISOLATION LEVEL {level}; SET LOCAL idle_in_transaction_session_timeout = '5s'"
             ),
@@ -140,15 +139,12 @@ impl Plan {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Transfer {
-    /// From this account.
     pub(crate) source: i32,
-    /// To this other one.
     pub(crate) target: i32,
-    /// This much.
     pub(crate) amount: i64,
 }
 
-/// The transfer of this number among so many accounts, at least two.
+/// The transfer that attempt `n` makes. It assumes at least two accounts.
 pub(crate) fn transfer(n: i64, accounts: i32) -> Transfer {
     let accounts = i64::from(accounts.max(2));
     let source = n.rem_euclid(accounts);
@@ -166,7 +162,7 @@ pub(crate) fn list(n: i64, lists: i32) -> i32 {
     i32::try_from(n.rem_euclid(i64::from(lists.max(1)))).unwrap_or(0)
 }
 
-/// An acknowledgement without a row wrote nothing, which no plan of ours may do.
+/// Parses the `RETURNING` row. Every workload writes a row, so an empty result is a failure.
 fn answer(rows: &[Row]) -> Result<Answer, Failure> {
     let Some(row) = rows.first() else {
         return Err(Failure::NotSent(anyhow::anyhow!("the statement wrote no row")));

@@ -1,9 +1,8 @@
-//! Attempts at a steady pace, each numbered by the writer.
+//! Makes numbered write attempts at a steady pace.
 //!
-//! One writer stands for one client: each attempt is logged before the next one begins. A writer with fresh connections may
-//! stand for many that know nothing of each other: then an attempt begins when one is due, at most a twentieth of a
-//! second late when earlier ones hang, since a client that has yet to begin does not wait for those that tried before (no
-//! coordinated omission).
+//! A writer normally simulates one client, and logs each attempt before it begins the next. A writer with fresh
+//! connections can also simulate many independent clients. It then starts each attempt on schedule, or at most 50 ms
+//! late if earlier ones hang, because a new client does not wait for earlier ones. This avoids coordinated omission.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,21 +18,18 @@ use crate::outcome::Failure;
 use crate::session::{Connector, Session};
 use crate::workload::Plan;
 
-/// Between two attempts when earlier ones hang: a crowd that began more of them than can be served would keep itself from
-/// being served.
+/// The interval between attempts while earlier ones hang. A higher rate could overload the server and prolong the
+/// outage.
 const HANGING: Duration = Duration::from_millis(50);
 
-/// Between two attempts of one writer that has no session: a client that tries at once again and again keeps a server busy
-/// that is about to let it in.
+/// The minimum interval between attempts after a failure to connect. Immediate retries would slow down a server that is
+/// about to accept clients.
 const REFUSED: Duration = Duration::from_millis(25);
 
 /// A writer of one mode and one workload.
 pub(crate) struct Writer {
-    /// Where it writes.
     pub(crate) connector: Arc<Connector>,
-    /// What it tells.
     pub(crate) journal: Arc<Journal>,
-    /// What it writes.
     pub(crate) plan: Plan,
     /// The pace: an attempt begins this long after the last one began, or at once when that took longer.
     pub(crate) every: Duration,
@@ -42,7 +38,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Writes until `stop` says true. Fails only when the log cannot be written.
+    /// Writes until `stop` is true. Fails only when the log cannot be written.
     pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         if self.at_once > 1 && self.journal.identity.mode == Mode::Fresh {
             return self.run_at_once(stop).await;
@@ -61,7 +57,7 @@ impl Writer {
                 Err(error) => Err(Failure::NotSent(error)),
                 Ok(session) => {
                     let result = self.plan.attempt(&session, n).await;
-                    // After a failure nobody knows what the session still has in hand.
+                    // Drop the session after a failure, because its state is unknown.
                     if result.is_ok() && self.journal.identity.mode != Mode::Fresh {
                         kept = Some(session);
                     }
@@ -99,7 +95,7 @@ impl Writer {
                 };
                 one.journal.add(Attempt::ended_now(n, began, result))
             });
-            // What was held up is not made up for.
+            // Do not catch up on missed attempts.
             due = (due + writer.every).max(Instant::now());
             sleep_until(due).await;
             let patience = sleep_until(due + HANGING.saturating_sub(writer.every));
@@ -128,7 +124,7 @@ mod tests {
     use crate::workload::{Dialect, Isolation};
     use tokio::net::TcpListener;
 
-    /// Attempts begun by a writer within half a second at an address that accepts and says nothing.
+    /// Counts the attempts that a writer begins in 500 ms against a listener that accepts but never answers.
     async fn begun(at_once: usize) -> usize {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("postgresql://a:b@{}/c?sslmode=disable", silent.local_addr().unwrap());

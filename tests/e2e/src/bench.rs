@@ -1,9 +1,9 @@
 //! Measures for each fault how long clients cannot write when the primary fails, and reports percentiles.
 //!
-//! A repetition fails when the epoch did not change as expected, when the cluster did not become whole again by itself,
-//! or when acknowledged rows were lost. The failure is recorded, and the series goes on. Each repetition is appended to
-//! a file as one line of JSON, so that a long series can be measured in parts: what the file has already is not
-//! measured again. Table, page and pictures are made from these lines alone.
+//! A repetition fails when the epoch did not change as expected, when the cluster did not recover fully by itself, or
+//! when acknowledged rows were lost. The failure is recorded, and the series goes on. Each repetition is appended to a
+//! file as one line of JSON, so that a long series can be measured in parts: what the file has already is not measured
+//! again. Table, page and pictures are made from these lines alone.
 
 mod isolated;
 mod line;
@@ -41,18 +41,18 @@ use load::Load;
 use patroni::{Fastest, Patroni, Recommended};
 use system::Matriarch;
 
-/// How long a cluster may take to be gone.
+/// Timeout for the deletion of a cluster.
 const LEAVES: Duration = Duration::from_secs(120);
 
 /// What is to be measured.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
-    /// Which faults; when left out all, but for those of a clock: they need
+    /// The faults to inject. Defaults to all except the clock faults, which need
     /// `--settings '{"spec":{"image":"rig.test/pg-clock:17"}}'`.
     #[arg(long, value_delimiter = ',', value_enum)]
     faults: Vec<Fault>,
-    /// A second fault, of whoever leads once the first one has had its effect: a new term is recorded, or one that must
-    /// change nothing has lasted for a second.
+    /// A second fault for the current leader. It is injected once the first fault has caused a new term, or after one
+    /// second if no new term is expected.
     #[arg(long, value_enum)]
     then: Option<Fault>,
     /// How many repetitions of each, counting those in the file.
@@ -67,17 +67,17 @@ pub(crate) struct Arguments {
     /// Changes an unrelated EndpointSlice every 500 ms meanwhile.
     #[arg(long)]
     slice_changes: bool,
-    /// Lets clients transfer between accounts and append to lists as well, which shows more than rows do, and look at every
-    /// member all the time.
+    /// Adds transfers and list appends, which detect more anomalies than single rows, and observes every member
+    /// continuously.
     #[arg(long)]
     more_clients: bool,
-    /// What else happens to the system meanwhile.
+    /// Background load on the system.
     #[arg(long, value_enum)]
     under: Option<Load>,
-    /// How many seconds a fault lasts that must change nothing, such as that of the API server.
+    /// The duration in seconds of faults that must cause no failover, such as an outage of the API server.
     #[arg(long, default_value = "60", value_parser = seconds)]
     away: Duration,
-    /// Mends every fault after so many seconds, whether it has had its effect by then or not.
+    /// Ends every fault after this many seconds, even if it has had no effect yet.
     #[arg(long, value_parser = seconds, conflicts_with = "then")]
     lasts: Option<Duration>,
     /// Where the JSON lines are appended. The report and its pictures go beside it.
@@ -118,7 +118,7 @@ pub(crate) async fn run(world: &World, arguments: &Arguments) -> Result<()> {
     ensure_no_other_cluster(world).await?;
     Box::pin(series::measure::<Matriarch>(world, &faults, &settings, arguments)).await?;
     if arguments.peer == Peer::Patroni {
-        // A change of our manifest is none of its settings.
+        // `--settings` patches our manifest and does not apply to Patroni.
         let none = json!({});
         Box::pin(series::measure::<Patroni<Recommended>>(world, &faults, &none, arguments)).await?;
         Box::pin(series::measure::<Patroni<Fastest>>(world, &faults, &none, arguments)).await?;

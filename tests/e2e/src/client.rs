@@ -17,13 +17,13 @@ use crate::world::World;
 pub(crate) use verdict::{Judgement, Verdict, gaps, list};
 
 const PORT: u16 = 8080;
-/// From the creation of the pod to its first acknowledged writes.
+/// Timeout from the creation of the pod to its first acknowledged writes.
 const START: Duration = Duration::from_secs(60);
-/// For writes to resume after a fault. Only a client that hangs takes this long.
+/// Timeout for writes to resume after a fault. Only a client that hangs takes this long.
 pub(crate) const RESUME: Duration = Duration::from_secs(120);
-/// For the client to compare many rows with the database.
+/// Timeout for the client to compare many rows with the database.
 const JUDGED: Duration = Duration::from_secs(60);
-/// How often a fresh connection is opened. It limits how exactly gaps are measured; two cores can bear it.
+/// The interval between fresh connections. It limits the precision of measured gaps, but two cores can sustain it.
 const FRESH: &str = "50ms";
 /// How many fresh connections may be open at once: two seconds of connections that hang, so that new ones need not wait
 /// for them.
@@ -38,12 +38,10 @@ const COMPOUND: &str = "50ms";
 pub(crate) struct ServerState {
     /// Its address.
     pub(crate) server: Option<String>,
-    /// Whether it is in recovery.
     pub(crate) in_recovery: bool,
     /// When its postmaster started.
     pub(crate) started: String,
     pub(crate) version: String,
-    /// The parameter `work_mem`.
     pub(crate) work_mem: String,
 }
 
@@ -59,8 +57,8 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Transfers between accounts, appends to lists and deletions as well.
     pub(crate) all_workloads: bool,
-    /// Starts again with its node and keeps its logs. Only with a kept connection: fresh connections that are open when
-    /// the node dies are in no log.
+    /// Restarts the client with its node and keeps its logs. Use it with `only_kept`, because attempts on fresh
+    /// connections that are in flight when the node dies are not logged.
     pub(crate) returns: bool,
     /// Changes how the password is stored, so that logins need little processor time.
     pub(crate) cheap_logins: bool,
@@ -131,7 +129,7 @@ impl Client {
         self.page(world, &format!("ask?host={host}")).await
     }
 
-    /// Asks this member about itself, at the address that its pod has now: names may be those of a minute ago (K5).
+    /// Queries a member at its pod's current IP, because DNS may return an address that is a minute old (K5).
     pub(crate) async fn ask_member(
         &self,
         world: &World,

@@ -12,16 +12,16 @@ use crate::cluster::{clusters, status_page};
 use crate::snapshot::Snapshot;
 use crate::world::World;
 
-/// Lines of each log.
+/// How many lines of each log are printed.
 const LINES: i64 = 25;
 /// Lines of the log of a Patroni member, which has no page that explains its decisions.
 const LINES_OF_A_PEER: i64 = 400;
 /// The label that only members of Patroni have here.
 const PEER: &str = "application";
-/// Characters of each line: JSON logs can be very long.
+/// Lines are truncated to this width, because JSON logs can be very long.
 const WIDTH: usize = 400;
 
-/// Lines of an explanation.
+/// The maximum number of lines that [`explain`] prints.
 const EXPLAINED: usize = 300;
 /// Messages that PostgreSQL repeats while it is sealed.
 const NOISE: [&str; 4] =

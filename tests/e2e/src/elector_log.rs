@@ -27,7 +27,7 @@ pub(crate) struct Answer {
     pub(crate) asked: u64,
     /// When it had the answer.
     pub(crate) answered: u64,
-    /// Who leads; empty when nobody does, or nobody answered.
+    /// The leader's name; empty if there is no leader or the elector did not answer.
     pub(crate) name: String,
 }
 
@@ -166,7 +166,7 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
             let Some(name) = pod.metadata.name else { continue };
             if followed.insert(name.clone()) {
                 let (pods, logs, pod) = (pods.clone(), Arc::clone(&logs), name);
-                // In the set, so that it ends with this task.
+                // Spawn into the `JoinSet`, so that the stream is aborted together with this task.
                 streams.spawn(async move {
                     while follow_pod(&pods, &pod, &logs).await.is_continue() {
                         tokio::time::sleep(LOOK).await;

@@ -78,7 +78,7 @@ impl Fault {
     }
 
     /// Causes the fault in any system. Does nothing for a planned switchover, which each system requests in its own
-    /// way. Faults of the controller concern the one of the victim.
+    /// way. Operator faults apply to `victim.controller`.
     pub(crate) async fn inject_into(self, world: &World, victim: &Victim) -> Result<()> {
         match self {
             Self::Switchover => Ok(()),
@@ -133,7 +133,7 @@ impl Fault {
                 processes::resume(world, &victim.node, &victim.container_id).await
             }
             Self::KubeletFrozen => stop_kubelet(world, &victim.node).await,
-            // Its node starts it again.
+            // The node restarts the kubelet.
             Self::KubeletKilled => processes::signal_kubelet(world, &victim.node, "KILL").await,
             Self::SupervisorFrozen => {
                 note_stopped(world, victim);
@@ -236,13 +236,12 @@ async fn break_control(world: &World, how: &str, mended: &'static str, part: &'s
     world.rig(&["control", how, part]).await.map(drop)
 }
 
-/// Scales the controller of the victim to 0 and waits until its pods are gone. Does nothing when there is no
-/// controller.
+/// Scales the victim's operator to 0 and waits until its pods are gone. Does nothing if the system has no operator.
 pub(crate) async fn without_controller(world: &World, victim: &Victim) -> Result<()> {
     let Some(deployment) = &victim.controller else { return Ok(()) };
     let (namespace, name) = (deployment.namespace.clone(), deployment.name.clone());
     let replicas = controller::replicas(world, &namespace, &name).await?;
-    // When it is scaled down already, its first number of replicas must be restored.
+    // If the Deployment is already scaled down, keep the original number of replicas for restoring it.
     world.active_faults.borrow_mut().scaled_down.get_or_insert((namespace.clone(), name.clone(), replicas));
     controller::scale(world, &namespace, &name, 0).await
 }

@@ -24,13 +24,13 @@ pub(crate) struct Arguments {
     task: Option<Task>,
     /// Only scenarios whose name contains one of these.
     names: Vec<String>,
-    /// Says which there are.
+    /// Lists the scenarios.
     #[arg(long)]
     list: bool,
-    /// Those too that take too long for CI.
+    /// Also runs the scenarios that take too long for CI.
     #[arg(long)]
     all: bool,
-    /// The cluster; the rig's when left out.
+    /// The kubeconfig of the cluster; defaults to the rig's.
     #[arg(long, env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
     /// Image of the test client.
@@ -39,12 +39,12 @@ pub(crate) struct Arguments {
     /// Leaves the namespaces of failed scenarios as they are, and stops at the first failure.
     #[arg(long)]
     keep: bool,
-    /// Runs what was chosen so many times: what happens once in ten is a bug, too.
+    /// Runs the chosen scenarios this many times, to find intermittent failures.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     repeat: u32,
 }
 
-/// What else can be done with a cluster that has faults.
+/// Benchmarks that run instead of the scenarios.
 #[derive(clap::Subcommand)]
 enum Task {
     /// Measures how long clients cannot write when the primary fails.
@@ -53,7 +53,6 @@ enum Task {
     BackupSpeed(speed::Arguments),
 }
 
-/// Runs what was asked for.
 pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
     if arguments.list {
         for scenario in SCENARIOS {
@@ -159,7 +158,7 @@ async fn measure(arguments: &Arguments, task: &Task) -> Result<()> {
 async fn interrupted() -> &'static str {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,
-        // Then it ends as programs do by default.
+        // Without a handler, the signal keeps its default action.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {

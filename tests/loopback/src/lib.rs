@@ -1,9 +1,8 @@
-//! Ports of this machine for the servers that tests start.
+//! Reserves loopback ports for the servers that tests start.
 //!
-//! A port that the kernel chose for a listener (`bind` to port 0) and that was given back is one that the kernel may
-//! give to the next outgoing connection, so that the server that was to have it cannot start, or cannot start *again*.
-//! Ports from here are below those that connections get, and belong to one test program until it ends, whether its
-//! server runs at the moment or not.
+//! Binding to port 0 is unreliable: once that port is released, the kernel may assign it to an outgoing connection, and
+//! the server then cannot start or restart. This crate returns ports below the ephemeral range. Each stays reserved
+//! until the test process exits, even while its server is stopped.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -15,14 +14,14 @@ use std::sync::Mutex;
 /// common services have.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// What keeps other programs off the ports of this one: names of sockets, which are of one network namespace, as ports
-/// are, and go with the process.
+/// One abstract Unix socket per port reserves it against other test processes. Like ports, abstract names belong to a
+/// network namespace and are released when the process exits.
 static KEPT: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
-/// A port of 127.0.0.1 on which nobody listens, this program's until it ends.
+/// Returns a free port of 127.0.0.1, reserved for this process until it exits.
 ///
 /// # Errors
-/// When none is left, or the machine has no loopback interface.
+/// If no port is left, or the machine has no loopback interface.
 pub fn port() -> io::Result<u16> {
     let mut kept = KEPT.lock().map_err(|_| io::Error::other("a thread died while it took a port"))?;
     for port in PORTS {

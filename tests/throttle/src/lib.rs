@@ -1,6 +1,6 @@
-//! Makes a process as slow as a disk that moves so many bytes a second, however fast the machine is.
+//! Limits the I/O rate of a process, to simulate a slow disk on any machine.
 //!
-//! It is stopped, let go on for a moment, and stopped again for as long as the disk would have taken for what it has done.
+//! The process runs in short bursts. After each, it is stopped for as long as the disk would have needed for its I/O.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,12 +12,12 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 
 /// The process runs for about this long at a time, which is enough for some pages.
 const MOMENT: Duration = Duration::from_micros(50);
-/// It runs up to so long until it has done something, since it may have to wait for a processor.
+/// The longest wait for the process to do any I/O in a burst, since it may have to wait for a CPU first.
 const LONGEST_MOMENT: Duration = Duration::from_millis(5);
-/// Between two moments in which it does nothing.
+/// The pause after a burst without I/O.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// A process that is slow until this is dropped.
+/// Throttles a process until this value is dropped.
 #[derive(Debug)]
 pub struct Throttle {
     done: Arc<AtomicBool>,
@@ -25,7 +25,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Lets this process read and write so many bytes a second.
+    /// Limits the combined reads and writes of `pid` to `bytes_per_second`.
     #[must_use]
     pub fn process(pid: i32, bytes_per_second: u32) -> Self {
         let done = Arc::new(AtomicBool::new(false));
@@ -65,9 +65,9 @@ impl Drop for Throttle {
     }
 }
 
-/// Lets this thread and the process run on the same processor only, and returns those that the process had before.
+/// Pins this thread and the process to the same CPU. Returns the previous affinity of the process.
 ///
-/// On another one the process would go on at full speed for as long as this thread, on a busy machine, waits for its turn.
+/// On another CPU, the process would run at full speed whenever this thread has to wait on a busy machine.
 fn share_a_processor(pid: i32) -> Option<CpuSet> {
     let pid = Pid::from_raw(pid)?;
     let before = sched_getaffinity(Some(pid)).ok()?;
@@ -77,12 +77,12 @@ fn share_a_processor(pid: i32) -> Option<CpuSet> {
     Some(before)
 }
 
-/// False when it is gone.
+/// Returns false if the process is gone.
 fn signal(pid: i32, signal: Signal) -> bool {
     Pid::from_raw(pid).is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
-/// Bytes that it has read and written.
+/// The bytes that the process has read and written.
 fn moved(pid: i32) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     let counts = io.lines().take(2).filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
@@ -103,7 +103,7 @@ mod tests {
         let throttle = Throttle::process(i32::try_from(copy.id()).unwrap(), 100 << 20);
         assert!(copy.wait().unwrap().success());
         drop(throttle);
-        // 400 MB, some of them before it was slow.
+        // `dd` reads and writes 400 MB in total, some of it before the throttle starts.
         assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
     }
 }

@@ -20,16 +20,16 @@ struct Server {
     child: Child,
 }
 
-/// Both, running; killed when dropped.
+/// The running primary and standby. Dropping this kills both.
 pub(super) struct Bare {
     primary: Server,
     standby: Server,
 }
 
 impl Bare {
-    /// Copies the directories of members that do not run, starts servers on the copies and waits for the quorum.
+    /// Copies the directories of the stopped members, starts servers on the copies and waits for the quorum.
     ///
-    /// `upstream` is what the standby was last told to follow.
+    /// `upstream` is the standby's last `primary_conninfo`.
     pub(super) async fn start(root: &Path, pair: &Pair, binaries: &Binaries, upstream: &str) -> Result<Self> {
         let (mut primary, mut standby) = (None, None);
         for member in &pair.members {
@@ -67,7 +67,6 @@ impl Bare {
         }
     }
 
-    /// The primary's files.
     pub(super) fn primary(&self) -> &Layout {
         &self.primary.layout
     }
@@ -77,14 +76,13 @@ impl Bare {
         self.primary.address
     }
 
-    /// The standby's files.
     pub(super) fn standby(&self) -> &Layout {
         &self.standby.layout
     }
 }
 
 impl Server {
-    /// Only where it listens and whom it follows differ from what the copied files say.
+    /// Starts a server with the copied configuration, overriding only its listen addresses and its upstream.
     fn start(
         own: &Path,
         layout: Layout,
@@ -120,7 +118,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its children see at once that it is gone, and end.
+        // The postmaster's children notice its death at once and exit.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -132,7 +130,7 @@ fn beside(member: Ipv4Addr) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c + 1, d)
 }
 
-/// The same upstream among the copies.
+/// Rewrites `conninfo` to point to the copy of the upstream server.
 fn elsewhere(conninfo: &str) -> String {
     conninfo.replace("hostaddr='127.1.1.", "hostaddr='127.1.2.")
 }

@@ -1,4 +1,4 @@
-//! Memory and computing time of agents and supervisors while nobody writes.
+//! Measures the memory and CPU time of idle agents and supervisors.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::pair::Pair;
 use crate::process::{self, Memory};
 
-/// One process.
+/// The resource usage of one idle process.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Idle {
@@ -19,13 +19,13 @@ pub(super) struct Idle {
     pub(super) primary: bool,
     /// Memory in KiB.
     pub(super) memory: Memory,
-    /// Of that, in KiB: what no file is behind.
+    /// The part of the resident memory that is not file-backed, in KiB.
     pub(super) anonymous: u64,
-    /// Cores that were busy for it, of one.
+    /// CPU usage as a fraction of one core.
     pub(super) cores: f64,
 }
 
-/// Waits for so long and tells of every agent and supervisor.
+/// Measures every agent and supervisor over the period `during`.
 pub(super) async fn watch(pair: &Pair, primary: &str, during: Duration) -> Result<Vec<Idle>> {
     let mut watched = Vec::new();
     for member in &pair.members {
@@ -52,7 +52,7 @@ pub(super) async fn watch(pair: &Pair, primary: &str, during: Duration) -> Resul
         .collect()
 }
 
-/// The supervisor's other child but the server.
+/// Finds the agent's PID among the supervisor's children.
 fn agent(member: &Member, supervisor: u32) -> Result<u32> {
     let mut children = process::children(supervisor)?.into_iter();
     let found =

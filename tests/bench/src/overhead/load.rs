@@ -16,36 +16,31 @@ use crate::percentiles::percentile;
 /// How long pgbench runs on one primary before it is the turn of the other one. Short, since the speed of a shared
 /// machine changes.
 pub(super) const SLICE: Duration = Duration::from_secs(2);
-/// Threads of pgbench.
 const THREADS: u32 = 2;
 
-/// What clients saw. Times in milliseconds.
+/// Throughput and transaction latencies. Latencies are in milliseconds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct LoadResult {
-    /// How many clients.
     pub(super) clients: u32,
     /// Commits per second.
     pub(super) commits: f64,
-    /// Half of the transactions took no longer.
     pub(super) p50: f64,
-    /// Of a hundred, ninety-nine.
     pub(super) p99: f64,
-    /// The slowest.
     pub(super) max: f64,
 }
 
-/// What the clients of one primary saw, slice by slice.
+/// The results of all pgbench runs on one primary.
 #[derive(Debug, Default)]
 pub(super) struct Slices {
-    /// Commits per second of each.
+    /// Commits per second of each run.
     commits: Vec<f64>,
-    /// What every transaction took, in milliseconds.
+    /// The latency of every transaction, in milliseconds.
     times: Vec<f64>,
 }
 
 impl Slices {
-    /// All of them together.
+    /// Aggregates all runs.
     pub(super) fn seen(&self, clients: u32) -> LoadResult {
         let commits = self.commits.iter().sum::<f64>() / self.commits.len() as f64;
         let of = |percent| percentile(self.times.iter().copied(), percent).unwrap_or_default();
@@ -53,7 +48,7 @@ impl Slices {
     }
 }
 
-/// How to drive a primary.
+/// Runs pgbench against a primary.
 pub(super) struct Load {
     program: PathBuf,
     scratch: PathBuf,
@@ -70,7 +65,7 @@ impl Load {
         self.run(at, &["--initialize", "--quiet", "--scale", &scale.to_string()]).await.map(drop)
     }
 
-    /// Drives the primary there for a slice.
+    /// Runs pgbench against the primary at `at` for one [`SLICE`].
     pub(super) async fn drive(&self, at: Ipv4Addr, clients: u32, into: &mut Slices) -> Result<()> {
         let (threads, clients) = (clients.min(THREADS).to_string(), clients.to_string());
         let seconds = SLICE.as_secs().to_string();
@@ -102,7 +97,7 @@ impl Load {
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
-    /// What each transaction took, in milliseconds; the logs are removed.
+    /// Reads the latency of each transaction from pgbench's logs, in milliseconds, and removes the logs.
     fn times(&self) -> Result<Vec<f64>> {
         let mut times = Vec::new();
         for entry in std::fs::read_dir(&self.scratch).context("look for pgbench's logs")? {
@@ -120,7 +115,7 @@ impl Load {
     }
 }
 
-/// `client transaction microseconds script second microsecond`.
+/// Parses the latency from a log line: `client transaction microseconds script second microsecond`.
 fn took(line: &str) -> Option<f64> {
     Some(line.split(' ').nth(2)?.parse::<f64>().ok()? / 1000.0)
 }

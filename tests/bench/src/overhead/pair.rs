@@ -1,4 +1,4 @@
-//! Two members with supervisors and agents, and everything beside them that they need.
+//! Two members with supervisors and agents, and the fake API server that they need.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,8 +18,7 @@ use serde_json::{Value, json};
 
 use super::{ASK, BOUND, LOOK};
 
-/// What the servers are given instead of what the driver's test gives them: room for the clients, and no checkpoint every
-/// few seconds.
+/// Replaces the parameters of the agent tests, to allow enough clients and to avoid a checkpoint every few seconds.
 const PARAMETERS: [(&str, &str); 7] = [
     ("shared_buffers", "256MB"),
     ("max_connections", "100"),
@@ -30,14 +29,14 @@ const PARAMETERS: [(&str, &str); 7] = [
     ("checkpoint_timeout", "30min"),
 ];
 
-/// The members; ended when dropped.
+/// The two members. Dropping this kills them.
 pub(super) struct Pair {
     pub(super) members: Vec<Member>,
     api: ApiServer,
 }
 
 impl Pair {
-    /// Two empty volumes below `root`, nothing started.
+    /// Creates two empty volumes under `root`, without starting any process.
     pub(super) async fn new(root: &Path, binaries: &Binaries) -> Result<Self> {
         let at = |host: u8| Ipv4Addr::new(127, 1, 1, host);
         let api = ApiServer::start((at(10), 8001).into()).await;
@@ -78,17 +77,15 @@ impl Pair {
         }
     }
 
-    /// The member of this name.
     pub(super) fn member(&self, name: &str) -> Result<&Member> {
         self.members.iter().find(|it| it.name == name).with_context(|| format!("{name} is no member"))
     }
 
-    /// The one that is not the primary.
     pub(super) fn standby(&self, primary: &str) -> Result<&Member> {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
-    /// An error unless this member still leads the whole pair: figures of a pair that fell apart meanwhile say nothing.
+    /// Fails unless `leader` still leads with the standby in its quorum; otherwise the measurement is invalid.
     pub(super) async fn ensure_whole(&self, leader: &Member) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(
@@ -99,8 +96,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Ends every process of both, as a power cut would. The standby first: it would seal itself against a primary that is
-    /// gone, and its copy would follow nobody.
+    /// Kills every process of both members, as a power cut would. The standby goes first: otherwise it would seal when
+    /// the primary dies, and its copy would have no upstream.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());
@@ -132,12 +129,12 @@ pub(super) async fn streams(layout: &Layout) -> Result<bool> {
     Ok(session.row("look for the quorum", QUORUM, &[]).await?.get(0))
 }
 
-/// Changes the wishes before any agent has read them.
+/// Changes the settings ConfigMap before any agent has read it.
 fn parameters(api: &ApiServer) -> Result<()> {
     let mut map = api.get("configmaps", &names::settings(CLUSTER)).context("there are no settings")?;
     let text = map["data"][names::SETTINGS_KEY].as_str().context("there are no settings")?;
     let mut settings: Value = serde_json::from_str(text).context("read the settings")?;
-    // The product's defaults: how often agents look and speak follows from them.
+    // Use the product's defaults, because they determine how often agents poll and send announcements.
     settings["failover"] = json!({"detectionMs": 2000, "fenceMs": 3000, "shrinkAfterMs": 5000});
     settings["postgres"]["parameters"] =
         PARAMETERS.iter().map(|(name, value)| (*name, json!(value))).collect();

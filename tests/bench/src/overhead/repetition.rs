@@ -1,4 +1,4 @@
-//! One repetition: both primaries driven in turns, then rest.
+//! One repetition: runs pgbench on both primaries in turns, then measures the idle processes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::load::{Load, LoadResult, SLICE, Slices};
 use super::pair::Pair;
 use super::{BOUND, Storage, settings};
 
-/// From the end of the load to the measurement at rest.
+/// The pause between the end of the load and the idle measurement.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// What makes repetitions comparable.
+/// Repetitions are comparable only if these settings are equal.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Settings {
@@ -26,21 +26,20 @@ pub(super) struct Settings {
     pub(super) major: u16,
     /// Where the data is.
     pub(super) storage: Storage,
-    /// pgbench's.
+    /// pgbench's scale factor.
     pub(super) scale: u32,
-    /// Of each number of clients.
+    /// The duration of the load for each number of clients.
     pub(super) seconds: u64,
-    /// Of doing nothing.
+    /// The duration of the idle measurement.
     pub(super) idle_seconds: u64,
 }
 
-/// What came of it.
+/// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Line {
-    /// When.
+    /// When the repetition ended.
     pub(super) at: String,
-    /// What was asked for.
     #[serde(flatten)]
     pub(super) settings: Settings,
     /// The pair with agents came first.
@@ -59,7 +58,7 @@ impl Line {
         self.agents.iter().map(|seen| seen.clients).collect()
     }
 
-    /// For people who wait.
+    /// One line of progress output.
     pub(super) fn summary(&self) -> String {
         let pairs = self.agents.iter().zip(&self.bare).map(|(with, bare)| {
             let share = with.commits / bare.commits * 100.0;
@@ -76,21 +75,21 @@ impl Line {
 pub(super) struct Bench {
     bare: Bare,
     pair: Pair,
-    /// Of the pair with agents.
+    /// The name of the primary in the pair with agents.
     primary: String,
     load: Load,
     settings: Settings,
     clients: Vec<u32>,
-    // Last: everything is below it.
+    // Dropped last, because the servers keep their files in this directory.
     _root: Scratch,
 }
 
 impl Bench {
-    /// Lets the members form, fills pgbench's tables, ends everybody, and starts members and copies.
+    /// Starts the members, fills pgbench's tables, kills the members, then starts both them and their copies.
     pub(super) async fn prepare(binaries: &Binaries, settings: Settings, clients: Vec<u32>) -> Result<Self> {
         let root = Scratch::new_in(&settings.storage.directory(), "o");
         let root = root.context("make a directory for the servers")?;
-        // What pgbench notes is on no disk.
+        // Keep pgbench's logs off the disk.
         let load = Load::new(binaries, &PathBuf::from("/tmp"));
         let pair = Pair::new(root.path(), binaries).await?;
         let primary = pair.start().await?;
@@ -122,9 +121,9 @@ impl Bench {
         Ok(Line { at, settings, agents_first, agents, bare, idle })
     }
 
-    /// Drives both primaries in turns: one, the other, the other, the one.
+    /// Runs pgbench on both primaries in the order A, B, B, A, and so on.
     async fn drive(&self, clients: u32, agents_first: bool) -> Result<(LoadResult, LoadResult)> {
-        // After a checkpoint all pages are logged whole once, so every run must begin with one.
+        // Full-page writes follow every checkpoint, so runs are comparable only if each begins with a checkpoint.
         self.checkpoints().await?;
         let with_agents = self.pair.member(&self.primary)?.address;
         let (mut agents, mut bare) = (Slices::default(), Slices::default());
@@ -154,7 +153,7 @@ impl Bench {
         self.checkpoints().await
     }
 
-    /// The standbys last: theirs follows the primary's.
+    /// Checkpoints all four servers. The standbys go last, because a restartpoint needs the primary's checkpoint.
     async fn checkpoints(&self) -> Result<()> {
         let standby = &self.pair.standby(&self.primary)?.layout;
         let primary = &self.pair.member(&self.primary)?.layout;
@@ -165,9 +164,9 @@ impl Bench {
     }
 }
 
-/// As much as `min_wal_size` keeps.
+/// The number of segments that `min_wal_size` keeps.
 const WAL_FILES: usize = 32;
-/// Without a record in it, a file is not ended.
+/// Writes a WAL record first, because `pg_switch_wal` does nothing in an empty segment.
 const SWITCH: &str = "SELECT pg_logical_emit_message(false, 'bench', ''); SELECT pg_switch_wal()";
 
 async fn checkpoint(server: &Layout) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Whether two servers run with the same settings: what is in force, not what is written.
+//! Compares the effective settings of two servers, as `pg_settings` shows them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use postgres::{Layout, Session};
 
 use super::ASK;
 
-/// Where a server's files are, and whom it follows; both pairs have two members that may have changed places.
+/// Settings that may differ between the two primaries: paths, addresses and the upstream.
 const OWN: [&str; 9] = [
     "data_directory",
     "config_file",
@@ -28,14 +28,14 @@ pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
     Ok(rows.iter().map(|row| (row.get(0), plain(row.get(1)))).collect())
 }
 
-/// What a standby follows.
+/// The standby's `primary_conninfo`.
 pub(super) async fn upstream(standby: &Layout) -> Result<String> {
     let session = Session::open(standby, ASK).await?;
     let sql = "SELECT current_setting('primary_conninfo')";
     Ok(session.row("look whom the standby follows", sql, &[]).await?.get(0))
 }
 
-/// An error that names what differs.
+/// Fails with a list of the settings that differ.
 pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<String, String>) -> Result<()> {
     let differ: Vec<String> = one
         .iter()
@@ -50,7 +50,7 @@ pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<Stri
     Ok(())
 }
 
-/// Without which of the two members it is: names, incarnations, addresses.
+/// Normalises member names, incarnations and addresses, because either member may be the primary.
 fn plain(value: &str) -> String {
     let mut plain = value.replace("127.1.1.2", "127.1.1.1").replace("pg-1", "pg-0");
     let mut from = 0;

@@ -8,7 +8,7 @@ use super::load::LoadResult;
 use super::repetition::Line;
 use crate::percentiles::{figure, percentile};
 
-/// What a row is of: where the data is, version, scale, seconds.
+/// Identifies a row: storage, major version, scale, seconds.
 type Key = (Storage, u16, u32, u64);
 
 fn key(line: &Line) -> Key {
@@ -16,7 +16,6 @@ fn key(line: &Line) -> Key {
     (it.storage, it.major, it.scale, it.seconds)
 }
 
-/// Both tables.
 pub(super) fn table(lines: &[Line]) -> String {
     let mut out = String::from(
         "| storage | PostgreSQL | clients | repetitions | bare commits/s | with agent commits/s | share of bare % | bare p50 ms | with agent p50 ms | bare p99 ms | with agent p99 ms |\n\
@@ -30,7 +29,7 @@ pub(super) fn table(lines: &[Line]) -> String {
     }
     for (((storage, major, ..), clients), pairs) in rows {
         let median = |of: &dyn Fn(&(&LoadResult, &LoadResult)) -> f64| percentile(pairs.iter().map(of), 50);
-        // Of each repetition by itself: both primaries had the same machine then.
+        // Compute the ratio per repetition, in which both primaries ran under the same machine load.
         let shares = || pairs.iter().map(|(with, bare)| with.commits / bare.commits * 100.0);
         let lowest = shares().fold(f64::INFINITY, f64::min);
         let _ = writeln!(

@@ -1,4 +1,4 @@
-//! From an edit to its effect: a parameter of one cluster after another, and the ConfigMap that its agents follow.
+//! Measures the time from editing a cluster's parameter until the agents' ConfigMap contains the new value.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ impl Watch {
         let maps = watcher(world.api::<ConfigMap>(), watcher::Config::default()).default_backoff();
         let task = tokio::spawn(async move {
             let mut maps = std::pin::pin!(maps.applied_objects());
-            // A watch that broke begins anew by itself.
+            // The watcher restarts by itself after an error.
             loop {
                 match maps.try_next().await {
                     Ok(Some(map)) => told.send_modify(|seen| {
@@ -55,7 +55,7 @@ impl Watch {
         Self { seen, task }
     }
 
-    /// When the settings of this name contained this.
+    /// Waits until the ConfigMap `name` contains `wanted`, and returns when that version arrived.
     async fn contains(&mut self, name: &str, wanted: &str) -> Result<Instant> {
         let there = |seen: &Seen| {
             let (settings, at) = seen.get(name)?;
@@ -68,7 +68,7 @@ impl Watch {
     }
 }
 
-/// Edits so many of these clusters, spread evenly; how long each took.
+/// Makes `count` edits, spread evenly over the clusters. Returns the latency of each.
 pub(super) async fn edit(world: &World, clusters: &[String], count: u32) -> Result<Vec<Duration>> {
     let mut watch = Watch::begin(world);
     let count = count as usize;
@@ -77,7 +77,7 @@ pub(super) async fn edit(world: &World, clusters: &[String], count: u32) -> Resu
         let at =
             if clusters.len() >= count { number * clusters.len() / count } else { number % clusters.len() };
         let name = clusters.get(at).context("no cluster to edit")?;
-        // What no edit has asked for before, in earlier repetitions neither.
+        // Use a value that no earlier edit has set, even in an earlier repetition.
         let milliseconds = 1_000_000 + (jiff::Timestamp::now().as_millisecond() % 1_000_000_000);
         let value = format!("{milliseconds}ms");
         let settings = names::settings(name);
@@ -88,7 +88,7 @@ pub(super) async fn edit(world: &World, clusters: &[String], count: u32) -> Resu
         took.push(done.saturating_duration_since(asked));
         // The fake agents report the new settings; without that the operator would check the cluster again and again.
         let _ = Box::pin(fake_agents::take_turn(world, name)).await;
-        // Edits do not come in step with anything.
+        // Vary the pause, so that edits do not synchronise with any periodic work.
         tokio::time::sleep(Duration::from_millis(100 + (number as u64 * 37) % 200)).await;
     }
     Ok(took)

@@ -1,4 +1,4 @@
-//! The operator as a process, as the chart starts it, with the chart's rights.
+//! Runs the operator as a process, with the arguments and permissions that the chart gives it.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// How long it may take to lead, and to end. Generous: they only catch a hang.
+/// Timeout for the operator to become leader, or to exit. It is generous because it only has to catch a hang.
 const BOUND: Duration = Duration::from_secs(60);
-/// How often it is asked.
+/// Polling interval.
 const PACE: Duration = Duration::from_millis(20);
 /// The Lease of the election.
 const LEASE: &str = "matriarch-operator";
@@ -33,7 +33,7 @@ pub(super) struct Installation {
 }
 
 impl Installation {
-    /// Gives it an identity, and the rights in its own namespace that the chart gives it there; the others are there.
+    /// Writes the operator's kubeconfig and grants the permissions for leader election. Its other permissions exist.
     pub(super) async fn new(world: &World, program: &Path) -> Result<Self> {
         let directory = Scratch::new_in(&std::env::temp_dir(), "scale-").context("make a directory")?;
         let text = std::fs::read_to_string(std::env::var_os(KUBECONFIG).context("no API server is named")?);
@@ -89,12 +89,10 @@ impl Drop for Operator {
 }
 
 impl Operator {
-    /// Its process.
     pub(super) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What its metrics say.
     pub(super) async fn metrics(&self) -> Result<OperatorMetrics> {
         let asked = tokio::time::timeout(BOUND, async {
             let mut stream = TcpStream::connect(self.http).await?;
@@ -105,12 +103,12 @@ impl Operator {
         Ok(OperatorMetrics(asked.await.context("the operator does not answer")?.context("ask the operator")?))
     }
 
-    /// Waits until it leads; since its start.
+    /// Returns the time from the operator's start until it became leader.
     pub(super) async fn wait_until_leading(&self) -> Result<Duration> {
         self.until("to lead", BOUND, |metrics| Ok(metrics.sum("matriarch_operator_leading", &[])? > 0)).await
     }
 
-    /// Waits until so many `StatefulSet`s were applied, each of which is the last object of its cluster; since its start.
+    /// Returns the time from the operator's start until it applied each cluster's last object, the StatefulSet.
     pub(super) async fn wait_until_applied(&self, clusters: u32) -> Result<Duration> {
         let bound = BOUND + Duration::from_secs(u64::from(clusters) * 2);
         self.until("to apply everything", bound, |metrics| {
@@ -127,7 +125,7 @@ impl Operator {
         done: impl Fn(&OperatorMetrics) -> Result<bool>,
     ) -> Result<Duration> {
         loop {
-            // It does not listen at first, nor has it everything to tell.
+            // Errors are expected at first: the operator is not listening yet, or some metrics are still missing.
             let seen = self.metrics().await.and_then(|metrics| done(&metrics));
             if matches!(seen, Ok(true)) {
                 return Ok(self.started.elapsed());
@@ -142,7 +140,7 @@ impl Operator {
         }
     }
 
-    /// Tells it to end and waits for it; it gives the leadership back.
+    /// Sends SIGTERM, so that the operator releases its Lease, and waits for it to exit.
     pub(super) async fn end(mut self) -> Result<()> {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("a process without id")?;
         kill_process(pid, Signal::TERM).context("end the operator")?;
@@ -158,7 +156,6 @@ impl Operator {
         Ok(())
     }
 
-    /// The end of its log.
     pub(super) fn last_log_lines(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -170,8 +167,7 @@ impl Operator {
 pub(super) struct OperatorMetrics(String);
 
 impl OperatorMetrics {
-    /// The sum over all lines of this name that have these labels; an error when nothing of this name is told, which is not
-    /// the same as nothing.
+    /// Sums the samples of the metric `name` that have these labels. A missing metric is an error, not zero.
     pub(super) fn sum(&self, name: &str, labels: &[&str]) -> Result<u64> {
         let of_name = |line: &&str| {
             let rest = line.strip_prefix(name);
@@ -187,7 +183,6 @@ impl OperatorMetrics {
         self.sum("matriarch_operator_api_requests_total", labels)
     }
 
-    /// How often it looked at a cluster.
     pub(super) fn reconciliations(&self) -> Result<u64> {
         self.sum("matriarch_operator_reconciliations_total", &[])
     }

@@ -1,4 +1,4 @@
-//! One repetition: an operator is started anew, works through everything, rests, and is given edits.
+//! One repetition: starts a new operator, lets it reconcile all clusters, measures it idle, then edits clusters.
 
 use std::time::{Duration, Instant};
 
@@ -12,35 +12,34 @@ use super::operator::Installation;
 use super::stand_ins::StandIns;
 use crate::process::{self, Memory};
 
-/// From the last object applied to the begin of the rest: statuses and Events are still written, and what was called
-/// for meanwhile is looked at once more.
+/// The pause between the last applied object and the idle measurement. The operator still writes statuses and Events in
+/// this time, and runs the reconciles that were queued.
 const SETTLE: Duration = Duration::from_secs(15);
 
-/// What came of it.
+/// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Line {
-    /// When.
+    /// When the repetition ended.
     pub(super) at: String,
-    /// Size of the operator's program, in bytes: which build it was.
+    /// The size of the operator's binary, which identifies the build.
     pub(super) program_bytes: u64,
-    /// How many clusters there were.
     pub(super) clusters: u32,
-    /// Members of each.
+    /// Members per cluster.
     pub(super) instances: u32,
-    /// From its start to its leadership, in milliseconds.
+    /// The time from the operator's start until it became leader.
     pub(super) leads_ms: u64,
-    /// From its start to the last object of the last cluster applied, in milliseconds.
+    /// The time from the operator's start until it applied the last object of the last cluster.
     pub(super) applied_ms: u64,
-    /// How long nothing happened, in seconds.
+    /// The length of the idle period.
     pub(super) rest_seconds: u64,
-    /// Memory at the end of that, in KiB.
+    /// Memory at the end of the idle period, in KiB.
     pub(super) at_rest: Memory,
-    /// Computing time meanwhile, in milliseconds.
+    /// CPU time during the idle period.
     pub(super) computed_ms: u64,
-    /// Requests to the API server meanwhile.
+    /// Requests to the API server during the idle period.
     pub(super) requests: u64,
-    /// How often a cluster was looked at meanwhile.
+    /// Reconciles during the idle period.
     pub(super) reconciliations: u64,
     /// From each edit to its effect, in milliseconds.
     pub(super) edits_ms: Vec<f64>,
@@ -54,12 +53,12 @@ impl Line {
         self.requests as f64 * 60.0 / self.rest_seconds as f64 / f64::from(self.clusters)
     }
 
-    /// Cores that were busy at rest.
+    /// Idle CPU usage as a fraction of one core.
     pub(super) fn cores(&self) -> f64 {
         process::cores(Duration::from_millis(self.computed_ms), Duration::from_secs(self.rest_seconds))
     }
 
-    /// For people who wait.
+    /// One line of progress output.
     pub(super) fn summary(&self) -> String {
         let slowest = self.edits_ms.iter().copied().fold(0.0, f64::max);
         format!(
@@ -91,7 +90,7 @@ pub(super) async fn measure_once(
     tokio::time::sleep(rest).await;
     let after = operator.metrics().await?;
     let computed = process::computed(operator.pid())?.saturating_sub(computed);
-    // The machine may have been late to wake us.
+    // Scale to the nominal period, because the sleep may have lasted longer.
     let computed = computed.mul_f64(rest.as_secs_f64() / begun.elapsed().as_secs_f64());
     let at_rest = process::memory(operator.pid())?;
 

@@ -1,7 +1,7 @@
 //! Creates clusters whose agents are simulated: ready pods, a primary in the record, routes, and a Lease that is
 //! renewed.
 //!
-//! While a cluster forms, the fake agents of the operator tests write for its members. Once it is whole, only the
+//! While a cluster forms, the fake agents of the operator tests write for its members. Once it is healthy, only the
 //! primary renews the record every ten seconds, as in a real cluster.
 
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 
 /// How often a primary renews its record.
 const RENEW: Duration = Duration::from_secs(10);
-/// How many clusters are brought into being at once.
+/// How many clusters are created concurrently.
 const AT_ONCE: usize = 8;
-/// Between two turns of one cluster.
+/// The pause between two turns of a cluster's fake agents.
 const PACE: Duration = Duration::from_millis(300);
 /// How long one cluster may take to form. The controller manager makes twenty objects a second for all of them.
 const FORM: Duration = Duration::from_secs(600);
@@ -35,7 +35,6 @@ pub(super) struct StandIns {
 }
 
 impl StandIns {
-    /// None yet.
     pub(super) fn new(world: &World, instances: u32) -> Self {
         Self { world: world.clone(), instances, names: Vec::new(), renewing: JoinSet::new() }
     }
@@ -44,12 +43,12 @@ impl StandIns {
         &self.names
     }
 
-    /// Members of each.
+    /// Members per cluster.
     pub(super) fn instances(&self) -> u32 {
         self.instances
     }
 
-    /// Creates clusters until there are this many, and waits until all are whole.
+    /// Creates clusters until there are `count`, and waits until all are healthy.
     pub(super) async fn grow_to(&mut self, count: u32) -> Result<()> {
         let there = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
         let new: Vec<String> = (there..count).map(|number| format!("pg-{number:04}")).collect();
@@ -81,7 +80,7 @@ async fn form(world: &World, name: String, instances: u32) -> Result<()> {
     world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
     let start = Instant::now();
     loop {
-        // An object that changed meanwhile is looked at again.
+        // Ignore conflicts: the next turn reads the object again.
         let _ = Box::pin(fake_agents::take_turn(world, &name)).await;
         let status = world.status(&name).await;
         if is_whole(&status, instances) {
@@ -99,7 +98,7 @@ fn is_whole(status: &PostgresClusterStatus, instances: u32) -> bool {
     complete && ready && status.master.is_some() && status.phase == Some(Phase::Healthy)
 }
 
-/// Until dropped.
+/// Renews the cluster's record until the future is dropped.
 async fn renew(world: &World, name: &str, first: Duration) {
     let records = world.records(name);
     let mut pace = tokio::time::interval_at(tokio::time::Instant::now() + first, RENEW);

@@ -1,5 +1,5 @@
-//! The lines as a table of Markdown: of each number of clusters the median and the worst repetition, of edits percentiles
-//! of all.
+//! Renders the results as a Markdown table. Each number of clusters gets the median and the worst repetition, and the
+//! latency percentiles of all its edits.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

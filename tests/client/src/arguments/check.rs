@@ -19,10 +19,10 @@ use crate::report::summary::summarise;
 pub(crate) struct Check {
     #[command(flatten)]
     connect: Connect,
-    /// A log; again for more.
+    /// A log to check; may be repeated.
     #[arg(long)]
     expect: Vec<PathBuf>,
-    /// A directory of logs, all of which are judged; again for more.
+    /// A directory of logs to check; may be repeated.
     #[arg(long)]
     log_dir: Vec<PathBuf>,
     /// How much the clocks of different machines may differ.
@@ -49,7 +49,7 @@ pub(crate) struct SummaryOf {
 }
 
 impl Check {
-    /// Judges the logs. When that is not possible, the exit code is another one than that of a broken promise.
+    /// Exits with 1 if a guarantee is violated, and with 2 if the check cannot run.
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         match self.judge().await {
             Ok(true) => Ok(ExitCode::SUCCESS),
@@ -61,7 +61,7 @@ impl Check {
         }
     }
 
-    /// Whether every promise was kept.
+    /// Returns whether every guarantee held.
     async fn judge(&self) -> anyhow::Result<bool> {
         let mut paths = self.expect.clone();
         for directory in &self.log_dir {
@@ -83,7 +83,7 @@ pub(crate) fn gather(paths: &[PathBuf], skew: Duration) -> anyhow::Result<Logs> 
     for path in paths {
         let lines = Lines::read(path)?;
         match lines.first() {
-            // Nothing was attempted before the first line was written.
+            // An empty log is harmless: a writer makes no attempt before it has written the header.
             None => eprintln!("{} is empty", path.display()),
             Some(head) if Observations::is_one(head) => observed.push(Observations::read(path)?),
             Some(_) => journals.push(ended(Journal::read(path)?)),
@@ -102,7 +102,7 @@ pub(crate) fn logs_in(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// A finished log with when it ended.
+/// Pairs a finished log with the end time of its last attempt.
 pub(crate) fn ended(log: Log) -> (Log, u64) {
     let until = log.attempts.last().map_or(0, |last| last.ended);
     (log, until)

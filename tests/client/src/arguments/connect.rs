@@ -14,29 +14,28 @@ use crate::session::{Bounds, Connector};
 /// How to reach the database.
 #[derive(Args)]
 pub(crate) struct Connect {
-    /// The database, `postgresql://user[:password]@host[:port]/database?…`. Everybody on this machine can read it in the
-    /// list of processes: leave the password to PGPASSWORD, or all of it to --uri-env.
+    /// The database, `postgresql://user[:password]@host[:port]/database?…`. Arguments are visible in the process list,
+    /// so pass the password in PGPASSWORD, or the entire URI through --uri-env.
     #[arg(long)]
     url: Option<String>,
-    /// The environment variable that holds the URI, where --url does not.
+    /// The environment variable that holds the URI if --url is not given.
     #[arg(long, default_value = "URI")]
     uri_env: String,
-    /// The certificate authority, PEM; else the URI's sslrootcert.
+    /// The certificate authority, as PEM. Defaults to the URI's sslrootcert.
     #[arg(long)]
     ca_file: Option<PathBuf>,
-    /// Another host than the URI's, under its own name; `host:port` for another port.
+    /// Overrides the URI's host, also for TLS verification; `host:port` overrides the port too.
     #[arg(long)]
     host: Option<String>,
-    /// Bound for connecting, authentication included.
+    /// Timeout for connecting, including authentication.
     #[arg(long = "connect-timeout", default_value = "1s", value_parser = duration)]
     patience: Duration,
-    /// Bound for one statement.
+    /// Timeout for one statement.
     #[arg(long, default_value = "10s", value_parser = duration)]
     statement_timeout: Duration,
 }
 
 impl Connect {
-    /// Makes sessions there.
     pub(super) fn connector(&self) -> anyhow::Result<Connector> {
         let uri = match &self.url {
             Some(url) => url.clone(),

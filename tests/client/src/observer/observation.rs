@@ -14,19 +14,17 @@ use crate::attempt::Member;
 use crate::clock::{self, Anchor};
 use crate::journal::{Durability, Lines};
 
-/// The longest run of one line, in microseconds.
+/// The longest run that one line may cover, in microseconds.
 const LONGEST: u64 = 1_000_000;
 
 /// How the port of a member reacts to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Listener {
-    /// It accepts.
     Up,
     Refused,
-    /// Silence.
     Timeout,
-    /// No address, no route, or something else that tells nothing of it.
+    /// No address, no route, or another error that reveals nothing about the port.
     Unknown,
 }
 
@@ -39,14 +37,13 @@ pub(crate) enum Role {
     Primary,
     /// In recovery.
     Standby,
-    /// It said nothing.
+    /// The member did not answer.
     Unknown,
 }
 
-/// One look at a member.
+/// One observation of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Look {
-    /// Its port.
     pub(crate) listener: Listener,
     pub(crate) role: Role,
     /// The server that answered.
@@ -57,43 +54,43 @@ pub(crate) struct Look {
     /// The timeline that a primary writes to, or that a standby had reached at its last restart point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<u32>,
-    /// The SQLSTATE of its refusal, `57P03` for one that starts or stops.
+    /// The SQLSTATE of the server's error, such as `57P03` while it starts or stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<String>,
 }
 
-/// Equal looks in a row.
+/// Consecutive equal observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// When the first look began, in microseconds since 1970 by the steady clock.
+    /// When the first observation began, in microseconds since 1970 by the steady clock.
     pub(crate) began: u64,
-    /// When the first look ended.
+    /// When the first observation ended.
     pub(crate) first_ended: u64,
-    /// When the last look began.
+    /// When the last observation began.
     pub(crate) last_began: u64,
-    /// When the last look ended.
+    /// When the last observation ended.
     pub(crate) ended: u64,
-    /// What the wall clock said when the last look ended, in microseconds since 1970.
+    /// The wall-clock time when the last observation ended, in microseconds since 1970.
     pub(crate) wall: u64,
-    /// How many.
+    /// The number of observations.
     pub(crate) looks: u64,
     #[serde(flatten)]
     pub(crate) seen: Look,
 }
 
 impl Run {
-    /// A run of one look that ends now.
+    /// A run of one observation that ends now.
     pub(crate) fn ended_now(began: u64, seen: Look) -> Self {
         let ended = clock::now();
         Self { began, first_ended: ended, last_began: began, ended, wall: clock::wall(), looks: 1, seen }
     }
 
-    /// Who was seen to answer.
+    /// The server that answered.
     pub(crate) fn member(&self) -> Option<Member> {
         self.seen.server.map(|address| Member { address, port: self.seen.port.unwrap_or_default() })
     }
 
-    /// Takes a later run in; false when it saw something else.
+    /// Merges a later run into this one. Returns false if their observations differ.
     pub(crate) fn join(&mut self, later: &Self) -> bool {
         if self.seen != later.seen {
             return false;
@@ -106,15 +103,14 @@ impl Run {
     }
 }
 
-/// All that was seen through one host.
+/// All observations of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Observed {
-    /// Its name.
     pub(crate) host: String,
-    /// Where its times begin.
+    /// Aligns this log's times with those of other logs.
     #[serde(skip)]
     pub(crate) anchor: Anchor,
-    /// What was seen, in order; neighbours differ.
+    /// In chronological order; adjacent runs differ.
     pub(crate) runs: Vec<Run>,
 }
 
@@ -129,9 +125,7 @@ struct Head {
 
 /// The log of one observer.
 pub(crate) struct Observations {
-    /// The host that is looked at.
     pub(crate) host: String,
-    /// Where it is.
     pub(crate) path: PathBuf,
     state: Mutex<State>,
 }
@@ -158,7 +152,7 @@ impl Observations {
         Ok(Self { host: host.to_owned(), path, state: Mutex::new(state) })
     }
 
-    /// Whether a file is such a log, by its first line.
+    /// Whether `head` is the first line of an observer's log.
     pub(crate) fn is_one(head: &str) -> bool {
         serde_json::from_str::<Head>(head).is_ok()
     }
@@ -178,7 +172,7 @@ impl Observations {
         Ok(Observed { host: head.host, anchor: head.clock, runs })
     }
 
-    /// Adds a look.
+    /// Adds an observation.
     pub(crate) fn add(&self, run: Run) -> anyhow::Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         let State { lines, runs, pending, .. } = &mut *state;
@@ -195,7 +189,7 @@ impl Observations {
         Ok(())
     }
 
-    /// Says that there will be no more looks.
+    /// Writes the pending run and marks the log as finished.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         if let Some(last) = state.pending.take() {
@@ -205,7 +199,7 @@ impl Observations {
         state.lines.sync()
     }
 
-    /// Whether there will be no more.
+    /// Whether the log is finished.
     pub(crate) fn ended(&self) -> bool {
         self.state.lock().is_ok_and(|state| state.ended)
     }

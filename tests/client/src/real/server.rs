@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Generous: it only catches a hang.
+/// This timeout is generous because it only has to catch a hang.
 pub(super) const BOUND: Duration = Duration::from_secs(300);
 
-/// Directories of server programs, separated as in `PATH`; set by the program that runs tests inside a root file system.
+/// Directories of server programs, separated as in `PATH`. Set when the tests run inside a root file system.
 const VARIABLE: &str = "MATRIARCH_POSTGRES";
 
 /// Where to find server programs: those that [`VARIABLE`] names, else the newest that is installed.
@@ -26,13 +26,12 @@ pub(super) fn programs() -> Vec<PathBuf> {
 pub(super) struct Server {
     programs: PathBuf,
     directory: tempfile::TempDir,
-    /// Where it listens.
     pub(super) port: u16,
     child: Child,
 }
 
 impl Server {
-    /// A new one with an `app` role and database.
+    /// Starts a new server with an `app` role and database.
     pub(super) async fn new(programs: &Path) -> Self {
         let directory = directory();
         let data = directory.path().join("data");
@@ -45,7 +44,7 @@ impl Server {
         server
     }
 
-    /// One that streams from this one.
+    /// Starts a standby that streams from this server.
     pub(super) async fn standby(&self) -> Self {
         let directory = directory();
         run(program(&self.programs, "pg_basebackup", directory.path())
@@ -78,12 +77,12 @@ impl Server {
         format!("postgres://app@127.0.0.1:{}/app", self.port)
     }
 
-    /// Runs a statement as a superuser, in the database `postgres`; the first column of its first row.
+    /// Runs a statement as superuser in the database `postgres`. Returns the first column of the first row.
     pub(super) async fn sql(&self, sql: &str) -> Option<String> {
         self.ask("postgres", sql).await.unwrap()
     }
 
-    /// The same in the database `app`.
+    /// Like [`Self::sql`], in the database `app`.
     pub(super) async fn app(&self, sql: &str) -> Option<String> {
         self.ask("app", sql).await.unwrap()
     }
@@ -101,7 +100,7 @@ impl Server {
         }))
     }
 
-    /// Asks until it answers so.
+    /// Repeats the query until it returns `wanted`.
     pub(super) async fn until(&self, sql: &str, wanted: &str) {
         let start = Instant::now();
         loop {
@@ -119,14 +118,14 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw) {
-            // SIGQUIT: the postmaster takes all of its processes along.
+            // On SIGQUIT the postmaster also terminates all its children.
             let _gone = rustix::process::kill_process(pid, rustix::process::Signal::QUIT);
         }
         let _ended = self.child.wait();
     }
 }
 
-/// PostgreSQL refuses to run as root; so root runs it as somebody else, in a directory of theirs.
+/// The user and group to run PostgreSQL as if the tests run as root, which PostgreSQL refuses.
 fn unprivileged() -> Option<(u32, u32)> {
     if !rustix::process::getuid().is_root() {
         return None;

@@ -1,4 +1,4 @@
-//! What is there: the rows, transfers, accounts, lists and appends, each kind in one snapshot.
+//! Reads rows, transfers, accounts, lists and appends from the database, each kind in one snapshot.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::verdict::appends::Entry;
 use crate::verdict::transfers::{Found, Ledger};
 use crate::workload::{INITIAL, Transfer};
 
-/// Numbers of a writer's rows, each with how often it is there.
+/// Counts a writer's rows by attempt number.
 pub(crate) async fn counted(session: &Session, identity: &Identity) -> anyhow::Result<BTreeMap<i64, i64>> {
     let suffix = if identity.workload == Workload::Deletes { "_deletes" } else { "" };
     let sql = format!("SELECT n, count(*) FROM {}{suffix} WHERE writer = $1 GROUP BY n", identity.table);
@@ -53,13 +53,13 @@ pub(crate) async fn ledger(session: &Session, table: &str) -> anyhow::Result<Led
     Ok(Ledger { accounts: row.try_get(0)?, sum: row.try_get(1)?, off: row.try_get(2)? })
 }
 
-/// All lists of this table (identity, length), and all appends, by the writers' places among these names.
+/// Reads the length of each list by ID, and all appends. `writers` maps a writer's name to the index of its log.
 pub(crate) async fn lists(
     session: &Session,
     table: &str,
     writers: &BTreeMap<&str, usize>,
 ) -> anyhow::Result<(BTreeMap<i32, i64>, Vec<Entry>)> {
-    // One statement is one snapshot: a list without appends is a row of its own.
+    // Use one statement to get one snapshot. The full join also returns lists without appends.
     let sql = format!(
         "SELECT l.id, l.length, a.position, a.writer, a.n \
          FROM {table}_lists AS l FULL JOIN {table}_appends AS a ON a.list = l.id"

@@ -1,4 +1,4 @@
-//! What a log says by itself.
+//! Statistics that are computed from a log alone, without the database.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +18,15 @@ pub(crate) struct Gap {
     pub(crate) to: u64,
 }
 
-/// A log in numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Summary {
-    /// Whose log.
     #[serde(flatten)]
     pub(crate) identity: Identity,
     /// Acknowledged attempts in the window.
     pub(crate) ok: u64,
     /// Refused ones.
     pub(crate) error: u64,
-    /// Doubtful ones.
+    /// Attempts with an unknown outcome.
     pub(crate) unknown: u64,
     /// The longest stretch without an acknowledgement that touches the window.
     pub(crate) longest_gap: Gap,
@@ -36,9 +34,9 @@ pub(crate) struct Summary {
     pub(crate) ok_begun: u64,
     /// Which servers answered, and how often.
     pub(crate) servers: BTreeMap<String, u64>,
-    /// What failures said, and how often.
+    /// The number of failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
-    /// Failures by SQLSTATE; `-` where no server said anything.
+    /// Failures by SQLSTATE; `-` counts those without one.
     pub(crate) sqlstates: BTreeMap<String, u64>,
     /// For a reader: answers of a server that was not in recovery.
     pub(crate) from_primary: u64,

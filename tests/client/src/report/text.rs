@@ -7,7 +7,7 @@ use crate::attempt::Mode;
 use crate::observer::observation::{Listener, Role};
 use crate::outcome::Outcome;
 
-/// Runs of each member that are shown; the JSON has all.
+/// How many runs of each member the text shows. The JSON has all of them.
 const SHOWN: usize = 40;
 
 impl fmt::Display for Report {
@@ -68,7 +68,7 @@ impl fmt::Display for Report {
 }
 
 impl Report {
-    /// What was seen of each member over time, from the first look at any.
+    /// Prints each member's observations, with times relative to the earliest observation of any member.
     fn bands(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let begin =
             self.observed.iter().filter_map(|observed| observed.runs.first()).map(|run| run.began).min();

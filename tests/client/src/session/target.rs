@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use tokio_postgres::Config;
 use tokio_postgres::config::SslMode;
 
-/// How long a resolved name is used: as long as a node's own cache would, and short enough for members' names.
+/// How long a resolved address is cached. The time is short because the addresses of members change.
 const NAME_KEPT: Duration = Duration::from_secs(2);
 
 /// A parsed URI.
@@ -29,7 +29,6 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Reads a URI.
     pub(crate) fn parse(uri: &str) -> anyhow::Result<Self> {
         let rest = uri
             .strip_prefix("postgresql://")
@@ -58,7 +57,7 @@ impl Target {
             let value = decode(value)?;
             let number = || value.parse::<u64>().with_context(|| format!("{key}={value}"));
             match key {
-                // Stricter than asked where the URI only says require: this client always has the authority.
+                // Verify even with `require`, because this client always has the CA certificate.
                 "sslmode" if ["require", "verify-ca", "verify-full"].contains(&value.as_str()) => {
                     verify = true;
                     config.ssl_mode(SslMode::Require);
@@ -86,7 +85,7 @@ impl Target {
                     config.tcp_user_timeout(Duration::from_millis(number()?));
                 }
                 "sslrootcert" => authority = Some(PathBuf::from(value)),
-                // These name what we always do.
+                // These parameters are accepted and ignored.
                 "target_session_attrs" | "application_name" | "channel_binding" | "options" => {}
                 other => bail!("parameter {other} of the URI is not understood"),
             }
@@ -103,7 +102,7 @@ impl Target {
         }
     }
 
-    /// The same with this password where the URI holds none.
+    /// Sets the password unless the URI has one.
     #[must_use]
     pub(crate) fn or_password(mut self, password: Option<String>) -> Self {
         if let Some(password) = password
@@ -119,7 +118,7 @@ impl Target {
         self.config.get_password()
     }
 
-    /// What to connect with, to this address under the name.
+    /// The configuration for connecting to `address`. TLS still verifies the host name.
     pub(crate) fn at(&self, address: IpAddr) -> Config {
         let mut config = self.config.clone();
         config.host(&self.host).hostaddr(address).port(self.port);
@@ -165,12 +164,12 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// One that asks until there is an answer and never again.
+    /// A resolver that keeps its first successful result.
     pub(crate) fn once() -> Self {
         Self { for_ever: true, known: Mutex::default() }
     }
 
-    /// One that never asks.
+    /// A resolver that returns `address` for `host` without a lookup.
     pub(crate) fn known(host: &str, address: IpAddr) -> Self {
         Self { for_ever: true, known: Mutex::new(Some((host.to_owned(), address, Instant::now()))) }
     }

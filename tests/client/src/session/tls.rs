@@ -16,20 +16,20 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The certificate authorities in a PEM file, read for each connection as libpq does: a mounted Secret changes.
+/// The CA certificates in a PEM file. As in libpq, each connection rereads it, because a mounted Secret can change.
 #[derive(Clone)]
 pub(crate) struct Roots {
     file: PathBuf,
 }
 
 impl Roots {
-    /// Trusts what this file holds and nothing else; fails when it holds nothing to trust.
+    /// Trusts only the certificates in this file. Fails if it contains none.
     pub(crate) fn of(file: &Path) -> anyhow::Result<Self> {
         Verified::with_roots(file)?;
         Ok(Self { file: file.to_owned() })
     }
 
-    /// For the next connection.
+    /// Rereads the file for a new connection.
     pub(crate) fn now(&self) -> anyhow::Result<Verified> {
         Verified::with_roots(&self.file)
     }
@@ -75,7 +75,6 @@ where
     }
 }
 
-/// One handshake to come.
 pub(crate) struct Handshake {
     connector: TlsConnector,
     name: ServerName<'static>,

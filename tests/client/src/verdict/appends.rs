@@ -1,8 +1,8 @@
-//! Lists: every place from the first to the last holds exactly one append, acknowledged ones where they were said to be,
-//! and one that was acknowledged before another began comes before it.
+//! Checks lists. Every position must hold exactly one append, and an acknowledged append must be at the acknowledged
+//! position. If append A was acknowledged before B began, A must precede B.
 //!
-//! The last is judged across all writers whose clocks are one. A doubtful append may come whenever it likes after it
-//! began, so it can be too early and never too late.
+//! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take effect at
+//! any time after it began, so it can be too early but never too late.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use crate::journal::Log;
 use crate::outcome::Outcome;
 use crate::workload;
 
-/// One append that is there.
+/// An append that was found in the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Entry {
     pub(crate) list: i32,
-    /// At this place, from 1.
+    /// Counted from 1.
     pub(crate) position: i64,
-    /// The writer's place among the logs; none for one without a log here.
+    /// The index of the writer's log, or `None` if that log is not being checked.
     pub(crate) writer: Option<usize>,
     /// The attempt's number.
     pub(crate) n: i64,
 }
 
-/// Compares logs of one table with all its lists (identity, length) and appends.
+/// Compares logs of one table with its appends and its list lengths by ID.
 ///
 /// Times of different logs are compared only where they are more than `skew` microseconds apart.
 pub(crate) fn compare(
@@ -82,7 +82,7 @@ fn holes(lengths: &BTreeMap<i32, i64>, entries: &[Entry]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Walks each list from its end, knowing when the earliest acknowledgement of what comes later was.
+/// Finds reordered appends. Walks each list backwards, tracking the earliest acknowledgement of the later entries.
 fn order(logs: &[&Log], entries: &[Entry], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()

@@ -1,6 +1,6 @@
-//! Rows that are deleted again: each attempt inserts its own row and deletes the one of ten numbers before.
+//! Checks the `deletes` workload, in which attempt `n` inserts row `n` and deletes row `n - 10`.
 //!
-//! What must be there follows from two outcomes, that of a row's own attempt and that of the attempt which deletes it.
+//! Whether a row must exist depends on the outcomes of two attempts: its insertion and its deletion.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::attempt::Attempt;
 use crate::outcome::Outcome;
 use crate::workload::KEPT_FOR;
 
-/// Compares a log with the rows that are there (number, count).
+/// Compares a log with the database. `rows` maps attempt numbers to counts.
 pub(crate) fn compare(attempts: &[Attempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
     let outcomes: BTreeMap<i64, Outcome> =
@@ -18,7 +18,7 @@ pub(crate) fn compare(attempts: &[Attempt], rows: &BTreeMap<i64, i64>) -> Verdic
     for (&n, &outcome) in &outcomes {
         let there = rows.contains_key(&n);
         let deleted = outcomes.get(&(n + KEPT_FOR)).copied();
-        // An attempt on its way when the log was cut may have deleted it.
+        // The attempt that was in flight when the log ended may have deleted the row.
         let may_be_deleted = deleted == Some(Outcome::Unknown) || n + KEPT_FOR == in_flight;
         match (outcome, deleted) {
             (Outcome::Error, _) if there => verdict.note_phantom(true, "phantom (refused)", n),
@@ -42,7 +42,7 @@ mod tests {
     use super::super::examples::attempt;
     use super::*;
 
-    /// So many acknowledged attempts, but for these.
+    /// Returns `count` attempts, all acknowledged except those in `but`.
     fn attempts(count: i64, but: &[(i64, Outcome)]) -> Vec<Attempt> {
         let outcome =
             |n| but.iter().find(|(other, _)| *other == n).map_or(Outcome::Ok, |(_, outcome)| *outcome);

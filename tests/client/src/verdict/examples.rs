@@ -5,7 +5,7 @@ use crate::clock::Anchor;
 use crate::journal::Log;
 use crate::outcome::Outcome;
 
-/// An attempt that began at this millisecond and took half of one.
+/// An attempt that began at millisecond `at` and took 0.5 ms.
 pub(crate) fn attempt(n: i64, outcome: Outcome, at: u64) -> Attempt {
     Attempt {
         n,
@@ -23,7 +23,7 @@ pub(crate) fn attempt(n: i64, outcome: Outcome, at: u64) -> Attempt {
     }
 }
 
-/// One that a member of this number acknowledged on this timeline.
+/// An attempt that `member` acknowledged on `timeline`.
 pub(crate) fn acknowledged(n: i64, at: u64, member: u8, timeline: u32) -> Attempt {
     Attempt {
         server: Some([10, 0, 0, member].into()),

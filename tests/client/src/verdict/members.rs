@@ -1,9 +1,9 @@
-//! Which member acknowledged when, on which timeline: never two at once, and none after it was superseded.
+//! Checks that two members never acknowledge writes at once, and that none does after it was superseded.
 //!
-//! A promotion always begins a timeline of its own, so a timeline stands for a term. Two findings, both proved by times of
-//! one clock: an attempt that *began* after another member had acknowledged on a later timeline and was acknowledged all
-//! the same is stale; and two members whose acknowledgements of one timeline lie between each other's rule at once. An
-//! acknowledgement without server or timeline proves nothing and is counted as such.
+//! Every promotion starts a new timeline, so a timeline stands for a term. An acknowledged attempt is stale if it
+//! *began* after another member had acknowledged on a later timeline. Two members acknowledged at once if their
+//! acknowledgements on one timeline interleave. An acknowledgement without a server or timeline proves nothing and is
+//! counted as unjudged.
 
 use std::collections::BTreeMap;
 
@@ -14,21 +14,21 @@ use crate::attempt::{Member, Mode};
 use crate::journal::Log;
 use crate::outcome::Outcome;
 
-/// When a member certainly did something for the first and for the last time.
+/// The period in which a member was certainly active.
 ///
-/// It did so within each pair of times; so at the earliest end it had, and at the latest beginning it still would.
+/// Each event happened somewhere within a request, so the period runs from the earliest end to the latest beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     /// The earliest end.
     pub(crate) first_ended: u64,
     /// The latest beginning.
     pub(crate) last_began: u64,
-    /// How often.
+    /// The number of events.
     pub(crate) count: u64,
 }
 
 impl Span {
-    /// Once, between these times.
+    /// The span of a single event.
     pub(crate) fn of(began: u64, ended: u64) -> Self {
         Self { first_ended: ended, last_began: began, count: 1 }
     }
@@ -39,7 +39,7 @@ impl Span {
         self.count += other.count;
     }
 
-    /// Microseconds for which both certainly went on at once; none when one may have ended before the other began.
+    /// The microseconds for which both spans certainly overlap, or `None` if one may have ended before the other began.
     pub(crate) fn overlap(&self, other: &Self, skew: u64) -> Option<u64> {
         let begin = self.first_ended.max(other.first_ended);
         let end = self.last_began.min(other.last_began);
@@ -62,7 +62,7 @@ pub(crate) struct Reign {
     pub(crate) last_began: u64,
 }
 
-/// Who acknowledged.
+/// The members that acknowledged writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Members {
     /// By timeline and member.
@@ -75,7 +75,7 @@ pub(crate) struct Members {
 
 type Spans = BTreeMap<u32, BTreeMap<Member, Span>>;
 
-/// Judges all logs together; adds what is stale to the verdict of the log that has it.
+/// Checks all logs together, and counts each stale acknowledgement in the verdict of its log.
 ///
 /// Times of different logs are compared only where they are more than `skew` microseconds apart.
 pub(crate) fn judge(logs: &[&Log], skew: u64, verdicts: &mut [Verdict]) -> Members {
@@ -132,7 +132,7 @@ fn stale(log: &Log, superseded: &BTreeMap<u32, u64>, skew: u64, verdict: &mut Ve
     }
 }
 
-/// Pairs of members on one timeline that went on at once, in words.
+/// Describes each pair of members whose spans overlap on one timeline.
 pub(crate) fn at_once(spans: &Spans, skew: u64) -> Vec<String> {
     let mut pairs = Vec::new();
     for (timeline, reigns) in spans {
@@ -166,7 +166,7 @@ mod tests {
             attempt(3, Outcome::Error, 20),
             acknowledged(4, 30, 1, 3),
         ]);
-        // It began before the other member acknowledged, so it may have been committed before that.
+        // This attempt began before the other member acknowledged, so it may have been committed before that.
         let slow = log([crate::attempt::Attempt { ended: 12_000, ..acknowledged(1, 9, 1, 1) }]);
         let (members, verdicts) = judged(&[&one, &slow], 0);
         assert!(

@@ -1,8 +1,8 @@
-//! What the observers saw together: two members out of recovery at once, on one timeline or on two.
+//! Searches the observations for two members that were out of recovery at once.
 //!
-//! On one timeline it breaks a promise, since a promotion always begins a new one. On two it is told and no more: a
-//! member that was cut off is out of recovery until it is fenced, and harmless while it acknowledges nothing, which
-//! [`super::members`] judges.
+//! On the same timeline this is a violation, because a promotion always starts a new one. On different timelines it is
+//! only reported: an isolated member stays out of recovery until it is fenced, and is harmless as long as it
+//! acknowledges nothing. [`super::members`] checks the acknowledgements.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::members::{self, Span};
 use crate::attempt::Member;
 use crate::observer::observation::{Observed, Role};
 
-/// Primaries as they were seen.
+/// Overlaps between the observed primaries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Primaries {
     /// Pairs of members that were out of recovery on one timeline at once.
@@ -41,7 +41,7 @@ pub(crate) fn judge(observed: &[Observed], skew: u64) -> Primaries {
     Primaries { at_once: members::at_once(&by_timeline, skew), two_ms: two(&stretches) / 1000 }
 }
 
-/// Microseconds during which stretches of at least two members run.
+/// The microseconds during which the intervals of at least two members overlap.
 fn two(stretches: &[(Member, u64, u64)]) -> u64 {
     let mut edges: Vec<(u64, bool, Member)> = Vec::new();
     for (member, from, to) in stretches {

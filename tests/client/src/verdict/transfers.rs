@@ -1,4 +1,4 @@
-//! Transfers: each one there as a whole exactly once or not at all, and the sum of all accounts kept.
+//! Checks that each transfer was applied atomically and at most once, and that the total of all accounts is unchanged.
 
 use std::collections::BTreeMap;
 
@@ -6,28 +6,26 @@ use super::Verdict;
 use crate::attempt::Attempt;
 use crate::workload::{INITIAL, Transfer, transfer};
 
-/// A transfer as it was found, and how often.
+/// The rows that the database holds for one transfer number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
-    /// The first of that number.
     pub(crate) what: Transfer,
-    /// How many of that number.
     pub(crate) count: i64,
 }
 
 /// All accounts of one snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
-    /// How many there are.
+    /// The number of accounts.
     pub(crate) accounts: i64,
-    /// What they hold together.
+    /// The total of all balances.
     pub(crate) sum: i64,
-    /// How many hold something else than all transfers of the same snapshot make of them.
+    /// The number of accounts whose balance does not match the transfers in the same snapshot.
     pub(crate) off: i64,
 }
 
 impl Ledger {
-    /// What is not kept: accounts that are off, their sum, and whether there are too few.
+    /// Counts the violations: one per wrong balance, one for a wrong total, and one if accounts are missing.
     pub(crate) fn unbalanced(&self, size: i32) -> u64 {
         self.off.unsigned_abs()
             + u64::from(self.sum != self.accounts.saturating_mul(INITIAL))

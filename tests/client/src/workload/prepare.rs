@@ -1,4 +1,4 @@
-//! Makes the tables where they are missing, and asks what the server can tell.
+//! Creates missing tables, and checks whether the server can report its timeline.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::attempt::Workload;
 use crate::outcome::Failure;
 use crate::session::{Connector, Session};
 
-/// Makes what these workloads need, within the bound; each with how many accounts or lists.
+/// Creates the tables, retrying for up to `bound`. Each workload comes with its number of accounts or lists.
 pub(crate) async fn prepare(
     connector: &Connector,
     table: &str,
@@ -46,7 +46,7 @@ async fn once(connector: &Connector, table: &str, workloads: &[(Workload, i32)])
     dialect(&session).await
 }
 
-/// Some servers of other makes refuse to tell their timeline, or have none.
+/// Some PostgreSQL-compatible servers have no timeline, or refuse to report it.
 async fn dialect(session: &Session) -> anyhow::Result<Dialect> {
     match session.run(&format!("SELECT {TIMELINE}"), &[]).await {
         Ok(_) => Ok(Dialect { timeline: true }),

@@ -1,4 +1,4 @@
-//! Connects with tokio-postgres and sqlx, or writes through the pool of sqlx. See `run.sh` for the argument and the output.
+//! Connects with tokio-postgres and sqlx, or writes through sqlx's pool. `run.sh` describes the argument and output.
 
 mod pools;
 mod secret;

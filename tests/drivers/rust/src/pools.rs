@@ -16,7 +16,7 @@ const RETRIED: [&str; 5] = ["25006", "28000", "57P01", "57P02", "57P03"];
 const WRITE: &str = "with written as (insert into pool_writes values ($1, $2) on conflict do nothing) \
                      select host(inet_server_addr())";
 
-/// Several writers, each until it has written to another server than at first. What is printed after `ok`.
+/// Runs several writers until each has written to a second server. Returns the text to print after `ok`.
 pub(crate) async fn write() -> Result<String> {
     let pool = PgPool::connect(&read("uri")?).await?;
     let mut writers = Vec::new();
@@ -56,7 +56,7 @@ async fn write_until_another(pool: PgPool, number: u32) -> Result<(u32, Duration
     Ok((written, longest))
 }
 
-/// What docs/connect.md says is to be repeated on another connection.
+/// Whether `docs/connect.md` advises retrying this error on another connection.
 fn is_retried(error: &sqlx::Error) -> bool {
     match error.as_database_error().and_then(sqlx::error::DatabaseError::code) {
         Some(code) => code.starts_with("08") || RETRIED.contains(&code.as_ref()),

@@ -1,4 +1,4 @@
-//! tokio-postgres: it leaves TLS to a connector, here rustls, which always verifies.
+//! tokio-postgres leaves TLS to a connector. This one uses rustls, which always verifies the certificate.
 
 use anyhow::Result;
 use rustls::pki_types::CertificateDer;

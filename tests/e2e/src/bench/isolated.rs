@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::faults::{Fault, Victim};
 use crate::world::World;
 
-/// What the client on the cut-off node got acknowledged.
+/// The writes that the isolated primary acknowledged to the client on its node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Isolated {

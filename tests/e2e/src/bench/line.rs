@@ -1,7 +1,7 @@
 //! One repetition as a line of JSON, and the file of lines.
 //!
-//! A line is appended whole, flushed and never changed. A line that cannot be read, such as one that was cut off when
-//! the machine died, is left out with a warning, and the lines after it are still read.
+//! A line is appended in one piece, flushed and never changed. A line that cannot be read, such as one that was cut off
+//! when the machine died, is left out with a warning, and the lines after it are still read.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,10 +16,10 @@ use super::isolated::Isolated;
 use super::machine::Machine;
 use super::timeline::Timeline;
 
-/// What repetitions have in common that are compared with each other.
+/// The conditions that comparable repetitions share.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Series {
-    /// Which system.
+    /// The name of the measured system.
     pub(crate) peer: String,
     /// The change of the manifest, as JSON.
     pub(crate) settings: String,
@@ -27,18 +27,17 @@ pub(crate) struct Series {
     pub(crate) options: Vec<String>,
 }
 
-/// An unrelated slice changed all the time.
+/// The option under which an unrelated EndpointSlice changes continuously.
 pub(crate) const SLICE_CHANGES: &str = "slice-changes";
-/// How many seconds a fault lasts that must change nothing, unless something else is asked for.
+/// The default duration, in seconds, of a fault that must cause no failover.
 pub(crate) const AWAY: u64 = 60;
 
 /// One repetition. Times in milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Line {
-    /// What was broken.
     pub(crate) fault: String,
-    /// Which system it was.
+    /// The name of the measured system.
     #[serde(default = "ours")]
     pub(crate) peer: String,
     /// The change of the manifest.
@@ -46,19 +45,19 @@ pub(crate) struct Line {
     /// Whether an unrelated slice changed every 500 ms (K4).
     #[serde(default)]
     pub(crate) slice_changes: bool,
-    /// Whether clients did more than to write rows.
+    /// Whether clients ran other workloads besides single rows.
     #[serde(default)]
     pub(crate) more_clients: bool,
-    /// What else happened to the system meanwhile, by its name.
+    /// The name of the background load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) under: Option<String>,
-    /// How many seconds a fault lasted that must change nothing, where it was not [`AWAY`].
+    /// The duration of a fault that must cause no failover, if it differed from [`AWAY`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_s: Option<u64>,
-    /// After how many seconds it was mended, whatever its effect was by then.
+    /// The fixed duration of the fault, if `--lasts` set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lasts_s: Option<u64>,
-    /// When.
+    /// When the fault was injected.
     pub(crate) at: String,
     /// Microseconds that a core took for a fixed piece of work just before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,8 +82,7 @@ pub(crate) struct Line {
     /// From the end of the fault until record, labels, route and databases agreed again.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
-    /// The longest time from the fault until everything agreed again in which record, label and route of writers did not
-    /// name one and the same primary.
+    /// The longest time after the fault in which the record, the label and the write route disagreed on the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) apart_ms: Option<u64>,
     /// Writes of the repetition that were acknowledged, found or not.
@@ -94,13 +92,13 @@ pub(crate) struct Line {
     /// Acknowledged rows that are not in the database. `acknowledged` counts them, too. A failure unless the mode
     /// allows loss.
     pub(crate) lost: u64,
-    /// How many bytes of WAL were lost by the account of the system; only when the mode allows loss and rows were lost.
+    /// The bytes of WAL that the system reported as lost. Set only if the mode allows loss and rows were lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_bytes: Option<i64>,
     /// Counts the writes that an isolated primary acknowledged to a client on its node. `acknowledged` includes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) isolated: Option<Isolated>,
-    /// What attempts failed with, by outcome and SQLSTATE.
+    /// The number of failed attempts, by outcome and SQLSTATE.
     #[serde(default)]
     pub(crate) failures: BTreeMap<String, u64>,
     /// What went wrong.
@@ -117,7 +115,6 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// What it belongs to.
     pub(crate) fn series(&self) -> Series {
         let options = [
             self.slice_changes.then(|| SLICE_CHANGES.to_owned()),
@@ -148,14 +145,14 @@ fn ours() -> String {
 pub(crate) struct Lines {
     /// Every line that could be read.
     pub(crate) lines: Vec<Line>,
-    /// Why others could not, with their numbers.
+    /// The line number and error of each malformed line.
     pub(crate) warnings: Vec<String>,
 }
 
 /// Reads the file; a file that does not exist has no lines.
 ///
 /// # Errors
-/// When the file exists and cannot be read: a series that takes it for empty would begin again.
+/// If the file exists but cannot be read. Treating it as empty would restart the series.
 pub(crate) fn read(file: &Path) -> Result<Lines> {
     let opened = match File::open(file) {
         Ok(opened) => opened,
@@ -217,7 +214,7 @@ mod tests {
     fn a_missing_file_is_empty_and_one_that_cannot_be_opened_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(read(&directory.path().join("none.jsonl")).unwrap(), Lines::default());
-        // Not found is one thing, a file in the place of a directory another.
+        // Only a missing file counts as empty. A file in place of a directory is an error.
         std::fs::write(directory.path().join("file"), "").unwrap();
         assert!(read(&directory.path().join("file/lines.jsonl")).is_err());
         assert!(read(directory.path()).is_err());

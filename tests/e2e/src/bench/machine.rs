@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::world::World;
 
-/// What could not be found out is none.
+/// A field is `None` if its value could not be determined.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Machine {
@@ -23,7 +23,6 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Finds out.
     pub(crate) async fn read(world: &World) -> Self {
         let read = |file: &str| std::fs::read_to_string(file).ok();
         let memory = read("/proc/meminfo").and_then(|text| {

@@ -18,10 +18,10 @@ use serde::de::DeserializeOwned;
 
 use crate::world::World;
 
-/// Between two requests that check whether the API server answers. A watch does not show it: it is silent both when
-/// nothing changes and when the server hangs.
+/// The interval between probes of the API server. A watch cannot replace them, because it is silent both when nothing
+/// changes and when the server hangs.
 const QUESTION: Duration = Duration::from_secs(1);
-/// Before a watch that broke begins anew.
+/// The pause before a failed watch restarts.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The newest known state of the objects.
@@ -71,17 +71,14 @@ impl Objects {
         pods
     }
 
-    /// The Lease of this name.
     pub(crate) fn lease(&self, name: &str) -> Option<Arc<Lease>> {
         self.leases.find(|lease| lease.name_any() == name)
     }
 
-    /// The `EndpointSlice` of this name.
     pub(crate) fn slice(&self, name: &str) -> Option<Arc<EndpointSlice>> {
         self.slices.find(|slice| slice.name_any() == name)
     }
 
-    /// The Endpoints of this name.
     pub(crate) fn endpoints(&self, name: &str) -> Option<Arc<Endpoints>> {
         self.endpoints.find(|endpoints| endpoints.name_any() == name)
     }

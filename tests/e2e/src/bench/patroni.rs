@@ -1,7 +1,7 @@
-//! Patroni as a system under fault: the same PostgreSQL, nodes, clients and faults as ours, deployed as its documentation
-//! recommends for Kubernetes, with its recommended and with its fastest legal settings.
+//! Patroni as a system under fault: the same PostgreSQL, nodes, clients and faults as ours, deployed as its
+//! documentation recommends for Kubernetes, with its recommended and with its fastest legal settings.
 //!
-//! This module decides what counts as a term of Patroni, and when its cluster is whole. It must never help Patroni or
+//! This module decides what counts as a term of Patroni, and when its cluster is healthy. It must never help Patroni or
 //! hinder it: only faults that the rig caused are ended, nothing is restarted, and where the manifests have a choice,
 //! they take what is better for Patroni.
 
@@ -28,22 +28,22 @@ use crate::wait;
 use crate::world::World;
 use state::{Serving, State};
 
-/// Its name, which is also that of the Service for writers and of the lock.
+/// The name of the cluster, of its write Service and of its leader lock.
 const NAME: &str = "pg";
 /// PGDATA, as in `patroni.yml`.
 const PGDATA: &str = "/var/lib/postgresql/data/pgdata";
 /// Patroni's REST API.
 const PORT: u16 = 8008;
-/// From asking for a switchover to Patroni's answer, which comes when it is done.
+/// Timeout of a switchover request. Patroni answers only when the switchover is complete.
 const SWITCHOVER: Duration = Duration::from_secs(60);
 
-/// How Patroni is set.
+/// A set of Patroni's timing settings.
 pub(crate) trait Setting {
-    /// What lines and tables call it.
+    /// The name in results and tables.
     const PEER: &'static str;
     /// Its part of the dynamic configuration, as YAML.
     const TIMES: &'static str;
-    /// Whether a dead postmaster is started again where it was, and a failover comes only when that fails.
+    /// Whether Patroni restarts a dead postmaster in place, and fails over only if the restart fails.
     const RESTARTS_IN_PLACE: bool;
 }
 
@@ -51,7 +51,7 @@ pub(crate) trait Setting {
 #[derive(Debug)]
 pub(crate) struct Recommended;
 
-/// The least that Patroni takes.
+/// The shortest times that Patroni accepts.
 #[derive(Debug)]
 pub(crate) struct Fastest;
 
@@ -120,7 +120,7 @@ impl<S: Setting> System for Patroni<S> {
     }
 
     async fn remove(self, world: &World) -> Result<()> {
-        // Before its pods, or it would make new ones.
+        // Delete the StatefulSet first, or it would recreate its pods.
         let set = world.api::<StatefulSet>(&self.cluster.namespace);
         set.delete(NAME, &DeleteParams::background()).await.context("delete the StatefulSet")?;
         world.remove_namespace(&self.cluster.namespace).await
@@ -130,7 +130,7 @@ impl<S: Setting> System for Patroni<S> {
         &self.cluster
     }
 
-    /// Patroni has no controller, and its record is no Lease.
+    /// Patroni has no operator, and does not store its leader in a Lease.
     fn supports(fault: Fault) -> bool {
         let controller =
             matches!(fault, Fault::DeleteControllerDown | Fault::ControllerDown | Fault::ControllerKilled);

@@ -14,15 +14,15 @@ use super::table::{self, grouped};
 use super::timeline::{NOBODY, Timeline, UNKNOWN};
 use crate::faults::FaultSequence;
 
-/// Size of the whole, and of what is drawn in.
+/// The width of the picture, followed by the edges of the plot area.
 const WIDTH: f64 = 960.0;
 const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
-/// Height of one kind of connection.
+/// The height of the panel for one kind of connection.
 const PANEL: f64 = 110.0;
 const BETWEEN: f64 = 26.0;
-/// Height of one member.
+/// The height of one member's band.
 const BAND: f64 = 22.0;
 
 const TEXT: &str = "#7d8590";
@@ -71,7 +71,7 @@ fn chosen(lines: &[Line]) -> Vec<(String, &Line)> {
     chosen
 }
 
-/// Horizontal place of a time.
+/// Maps a time to an x coordinate.
 struct Axis {
     start: i64,
     end: i64,
@@ -84,7 +84,7 @@ impl Axis {
         LEFT + (RIGHT - LEFT) * ((ms.clamp(self.start, self.end) - self.start) as f64) / width
     }
 
-    /// Milliseconds between two marks: about ten of them.
+    /// The milliseconds between two ticks, chosen to give about ten ticks.
     fn step(&self) -> i64 {
         let steps = [500, 1000, 2000, 5000, 10_000, 20_000, 30_000, 60_000];
         steps.into_iter().find(|step| (self.end - self.start) / step <= 12).unwrap_or(120_000)
@@ -179,7 +179,7 @@ fn panel(
     );
 }
 
-/// Who led, or what one member was labelled.
+/// Draws the leader, or one member's label, over time.
 fn band(out: &mut String, axis: &Axis, (name, turns): (&str, &[(i64, String)]), top: f64) {
     let middle = top + BAND / 2.0 + 4.0;
     let name = escaped(name);
@@ -203,7 +203,7 @@ fn band(out: &mut String, axis: &Axis, (name, turns): (&str, &[(i64, String)]), 
             "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{BAND}\" fill=\"{colour}\"{faint}/>",
             (right - left).max(0.5)
         );
-        // Only where there is room for it.
+        // Draw the text only if it fits.
         if right - left > 60.0 {
             let _ = writeln!(
                 out,
@@ -283,7 +283,7 @@ mod tests {
         {
             assert!(svg.contains(text), "{text} is not in {svg}");
         }
-        // Every tag is closed, or this is no XML.
+        // Well-formed XML closes every tag.
         let opened = svg.matches('<').count() - svg.matches("</").count() - svg.matches("/>").count();
         assert_eq!(opened, svg.matches("</").count(), "{svg}");
     }

@@ -1,7 +1,7 @@
 //! One repetition: causes a fault while clients write, waits for its effect, ends it, and judges the result.
 //!
-//! What fails before the fault is an error, since nothing was measured. What fails afterwards is recorded in the line,
-//! and the rest is still measured.
+//! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the line, and the
+//! rest is still measured.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,15 +36,15 @@ pub(crate) struct Conditions {
     pub(crate) settings: Value,
     /// Whether an unrelated slice changes all the time.
     pub(crate) slice_changes: bool,
-    /// How long a fault lasts that must change nothing.
+    /// The duration of a fault that must cause no failover.
     pub(crate) away: Duration,
-    /// After what time a fault is mended, whatever its effect is by then.
+    /// A fixed duration for every fault, regardless of its effect.
     pub(crate) lasts: Option<Duration>,
     /// A second fault.
     pub(crate) then: Option<Fault>,
-    /// Whether clients do more than to write rows.
+    /// Whether clients run other workloads besides single rows.
     pub(crate) more_clients: bool,
-    /// What else happens to the system.
+    /// The background load.
     pub(crate) under: Option<Load>,
     pub(crate) machine: Machine,
 }
@@ -65,8 +65,8 @@ impl Conditions {
         }
     }
 
-    /// After what time this fault is ended, whether it has had its effect or not. With a lease the primary leads on
-    /// while it can renew that, even when the other nodes do not hear it, so there is no effect to wait for.
+    /// The fixed duration of this fault, if any. In asynchronous mode, a primary that is cut off from its peers still
+    /// renews its lease and remains leader, so there is no failover to wait for.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
         self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
@@ -85,7 +85,7 @@ struct Window {
 /// Measures one repetition.
 ///
 /// # Errors
-/// When the fault could not be caused: the system was not whole, clients could not write, or the rig refused.
+/// When the fault could not be caused: the system was not healthy, clients could not write, or the rig refused.
 pub(crate) async fn measure_once<S: System>(
     world: &World,
     system: &S,
@@ -121,7 +121,7 @@ pub(crate) async fn measure_once<S: System>(
         let client = Client::start(world, system.cluster(), &options).await?;
         let inside =
             IsolatedClient::start(world, system.cluster(), fault, &victim, conditions.more_clients).await?;
-        // Part of what is measured, not a wait for anything.
+        // This sleep is part of the measurement: it records the writes before the fault.
         tokio::time::sleep(BEFORE).await;
         let mut line = Line {
             fault: FaultSequence { first: fault, then: conditions.then }.name(),
@@ -170,9 +170,9 @@ struct InjectedFault<'a, S> {
     conditions: &'a Conditions,
     observed: &'a Observed,
     victim: &'a Victim,
-    /// The term in which it was made.
+    /// The term in which the fault was injected.
     term: u64,
-    /// When, in microseconds since 1970.
+    /// The time of the injection, in microseconds since 1970.
     at: u64,
 }
 
@@ -242,8 +242,8 @@ impl<S: System> InjectedFault<'_, S> {
         FaultSequence { first: self.fault, then: self.conditions.then }
     }
 
-    /// Waits until the fault has had its effect or has lasted long enough. Returns when it was ended, if this function
-    /// ended it.
+    /// Waits until the fault has taken effect or has lasted long enough. If the fault has a fixed duration, ends it and
+    /// returns the time of its end.
     async fn wait_for_effect(
         &self,
         client: &Client,
@@ -253,7 +253,7 @@ impl<S: System> InjectedFault<'_, S> {
         let mut note = |outcome| note_error(wrong, outcome);
         let (world, sequence) = (self.world, self.faults());
         if let Some(lasts) = self.conditions.lasts(self.fault) {
-            // The length of the fault, not a wait for anything.
+            // This sleep is the duration of the fault.
             tokio::time::sleep(lasts).await;
             let mended = now();
             note(faults::mend(world).await.context("mend"));
@@ -268,7 +268,7 @@ impl<S: System> InjectedFault<'_, S> {
             }
         }
         if expected == Expected::Nothing || (sequence.then.is_some() && self.fault.keeps_elections_away()) {
-            // The length of the fault, not a wait for anything.
+            // This sleep is the duration of the fault.
             tokio::time::sleep(self.conditions.away).await;
         }
         if expected == Expected::Nothing {
@@ -353,7 +353,7 @@ impl<S: System> InjectedFault<'_, S> {
         line.healing_gap_ms = gaps(&healing);
         let from = window.fault.saturating_sub(u64::try_from(BEFORE.as_micros()).unwrap_or(0));
         let to = window.healed.min(window.over.saturating_add(AFTER));
-        // A log that still grows may end within a line.
+        // Stop the client first, or its log could end in the middle of a line.
         client.stop(world).await?;
         let acks = timeline::acknowledged(&client.log(world).await?)?;
         line.timeline = Some(self.observed.timeline(&acks, from, window.fault, to));

@@ -81,7 +81,7 @@ fn read_lines(file: &Path) -> Result<Vec<Line>> {
     Ok(found.lines)
 }
 
-/// Round by round, so that a series that is cut short has something of every fault.
+/// Orders the missing repetitions round by round, so that an interrupted series has results for every fault.
 fn missing_repetitions(faults: &[Fault], then: Option<Fault>, reps: u32, known: &[String]) -> Vec<Fault> {
     let there = |first: Fault| {
         let name = FaultSequence { first, then }.name();
@@ -148,7 +148,7 @@ async fn attempt<S: System>(
 /// Ends all faults, prints diagnostics, and removes the system. Errors are only warnings, since the next repetition
 /// gets a new system.
 async fn start_over<S: System>(world: &World, system: &mut Option<S>) {
-    // The API server first, or nothing can be shown.
+    // End the faults first, because the diagnostics need the API server.
     if let Err(error) = faults::mend(world).await {
         eprintln!("warning: mending: {error:#}");
     }

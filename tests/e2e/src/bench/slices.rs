@@ -12,9 +12,9 @@ use serde_json::json;
 
 use crate::world::World;
 
-/// Between two changes.
+/// The interval between changes.
 const PACE: Duration = Duration::from_millis(500);
-/// After this time a change is given up.
+/// Timeout of one change.
 const CALL: Duration = Duration::from_secs(5);
 const NAME: &str = "elsewhere";
 
@@ -45,7 +45,7 @@ pub(crate) async fn keep_changing(world: &World, namespace: &str) -> Infallible 
     std::future::pending().await
 }
 
-/// One address of the range for documentation, another each time, so that rules must change.
+/// Alternates between two documentation addresses, so that kube-proxy must change its rules every time.
 fn endpoints(round: u64) -> serde_json::Value {
     json!([{"addresses": [format!("192.0.2.{}", 1 + round % 2)], "conditions": {"ready": true}}])
 }

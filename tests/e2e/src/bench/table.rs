@@ -15,7 +15,7 @@ const ENOUGH: usize = 100;
 /// No change of the manifest.
 const DEFAULTS: &str = "{}";
 
-/// One row for each fault and system: faults in the order in which they are listed, other systems and settings below ours.
+/// Renders one row per fault and system, in the order of [`Fault`]. Other systems and settings come below our defaults.
 pub(crate) fn table(lines: &[Line]) -> String {
     let groups = grouped(lines);
     let ranks = ranks(groups.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0));
@@ -50,7 +50,7 @@ fn gaps(lines: &[&Line], kind: &str) -> Vec<u64> {
     sorted(lines.iter().filter_map(|line| line.gap_ms.get(kind).copied()))
 }
 
-/// The percentiles that so many repetitions allow.
+/// The percentiles that are meaningful for this number of repetitions.
 fn ranks(repetitions: usize) -> Vec<(&'static str, usize)> {
     let all = [("p50", 50), ("p90", 90), ("p99", 99), ("max", 100)];
     all.into_iter().filter(|(_, percent)| *percent != 99 || repetitions >= ENOUGH).collect()
@@ -83,7 +83,7 @@ pub(crate) fn isolated(lines: &[Line]) -> Option<String> {
     any.then_some(out)
 }
 
-/// Lines by what they belong to, in the order of the table.
+/// Groups lines by series and fault, in the order of the table.
 pub(crate) fn grouped(lines: &[Line]) -> Vec<((Series, String), Vec<&Line>)> {
     let place = |name: &str| Fault::all().position(|fault| fault.name() == name).unwrap_or(usize::MAX);
     let mut groups: BTreeMap<(usize, &str, bool, Series), Vec<&Line>> = BTreeMap::new();
@@ -95,7 +95,7 @@ pub(crate) fn grouped(lines: &[Line]) -> Vec<((Series, String), Vec<&Line>)> {
     groups.into_iter().map(|((_, fault, _, series), lines)| ((series, fault.to_owned()), lines)).collect()
 }
 
-/// For readers of a table: which system, and what of it or around it was not as usual.
+/// The label of a series in a table: the system, and any non-default settings and options.
 pub(crate) fn system(series: &Series) -> String {
     let settings = (series.settings != DEFAULTS).then(|| format!("`{}`", series.settings));
     let options = series.options.iter().map(|option| option.replace('-', " "));
@@ -112,7 +112,7 @@ fn shown(value: Option<u64>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Of sorted values; none of none.
+/// Returns `None` if `sorted` is empty.
 fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
     sorted.get(rank - 1).copied()

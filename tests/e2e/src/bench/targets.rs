@@ -6,16 +6,14 @@ use crate::faults::Fault;
 /// Longest time without an acknowledgement, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Of half of all repetitions.
     pub(crate) p50: u64,
-    /// Of 99 of 100.
     pub(crate) p99: u64,
 }
 
 /// What a change of an unrelated slice may add: kube-proxy then waits up to a second (K4).
 const SLICE_CHANGES: u64 = 1000;
 
-/// While the system has much else to do.
+/// The target under background load.
 const UNDER_LOAD: Target = Target { p50: 600, p99: 1500 };
 
 /// The target of Matriarch with default settings, three members and one acknowledgement; none when the design has no
@@ -24,7 +22,7 @@ pub(crate) fn target(fault: &str, of: &Series) -> Option<Target> {
     let more = match of.options.as_slice() {
         [] => 0,
         [option] if option == line::SLICE_CHANGES => SLICE_CHANGES,
-        // The same for every fault that was measured so.
+        // Under load, all faults have the same target.
         [option] if option.starts_with("under ") && of.peer == "matriarch" && of.settings == "{}" => {
             return Some(UNDER_LOAD);
         }

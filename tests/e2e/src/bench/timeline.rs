@@ -26,7 +26,7 @@ pub(crate) const NOBODY: &str = "-";
 /// What the API server showed over time.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
-    /// When each view began, in microseconds since 1970; none where nothing is known. Equal neighbours are one.
+    /// Each change of the view, with its time in microseconds since 1970. `None` means that the state was unknown.
     views: RefCell<Vec<(u64, Option<View>)>>,
 }
 
@@ -55,7 +55,7 @@ impl Observed {
         self.views.borrow().iter().rev().find_map(|(_, view)| view.clone())
     }
 
-    /// When a later term than this was first seen open.
+    /// When a term after `term` was first seen open.
     pub(crate) fn opened_after(&self, term: u64) -> Option<u64> {
         let views = self.views.borrow();
         let mut known = views.iter().filter_map(|(at, view)| Some((at, view.as_ref()?)));
@@ -79,7 +79,7 @@ impl Observed {
         longest / 1000
     }
 
-    /// From a second or so before the fault on; times in microseconds since 1970.
+    /// Builds the timeline around the fault. All three times are in microseconds since 1970.
     pub(crate) fn timeline(&self, acks: &Acks, from: u64, fault: u64, to: u64) -> Timeline {
         let ms = |at: u64| {
             i64::try_from(at / 1000).unwrap_or(i64::MAX) - i64::try_from(fault / 1000).unwrap_or(i64::MAX)
@@ -128,21 +128,18 @@ fn turn(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
     }
 }
 
-/// For the picture. Times in milliseconds after the fault.
+/// The data of a picture. Times are in milliseconds after the fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Timeline {
-    /// When it begins.
     pub(crate) start_ms: i64,
-    /// When it ends.
     pub(crate) end_ms: i64,
-    /// The width of a bucket.
     pub(crate) bucket_ms: u64,
     /// Acknowledged writes in each bucket, by kind of connection.
     pub(crate) acks: BTreeMap<String, Vec<u32>>,
-    /// Who leads in which term, from when on; `…` while that term is not open.
+    /// Each change of leader or term, with its time. `…` marks a term that is not open yet.
     pub(crate) leader: Vec<(i64, String)>,
-    /// The label of each member, from when on.
+    /// Each change of a member's label, with its time.
     pub(crate) roles: BTreeMap<String, Vec<(i64, String)>>,
 }
 
@@ -156,7 +153,7 @@ enum Entry {
     Attempt { outcome: String, ended: u64 },
 }
 
-/// What a client's logs say was acknowledged; readers' logs are left out.
+/// Extracts the times of acknowledged writes from a client's logs.
 pub(crate) fn acknowledged(log: &str) -> Result<Acks> {
     let mut acks = Acks::new();
     let mut kind = None;

@@ -17,55 +17,51 @@ const UNUSUAL: u64 = 3800;
 /// A stretch without an acknowledged write.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Gap {
-    /// In milliseconds.
     pub(crate) ms: u64,
 }
 
 /// Summary of the log of one writer, compared with the database when that was asked for.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
-    /// The writer's name.
     pub(crate) writer: String,
-    /// `fresh`, `kept` or `read`; for a writer of something else than rows, what it writes.
+    /// `fresh`, `kept` or `read`, or the name of the workload if that is not single rows.
     pub(crate) mode: String,
-    /// What it writes.
     #[serde(default)]
     workload: String,
     /// Acknowledged.
     pub(crate) ok: u64,
     /// Refused.
     pub(crate) error: u64,
-    /// Doubtful.
     pub(crate) unknown: u64,
     /// Acknowledged attempts that began within the window.
     pub(crate) ok_begun: u64,
     /// The longest stretch without an acknowledgement.
     pub(crate) longest_gap: Gap,
-    /// Who answered.
+    /// The number of answers by server.
     pub(crate) servers: BTreeMap<String, u64>,
-    /// What failures said.
+    /// The number of failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
     /// Reads that a primary answered.
     pub(crate) from_primary: u64,
     /// Acknowledged and missing.
     #[serde(default)]
     pub(crate) lost: u64,
-    /// There more than once.
+    /// Rows that exist more than once.
     #[serde(default)]
     pub(crate) duplicated: u64,
-    /// There though refused or never attempted.
+    /// Rows that exist although they were refused or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
-    /// Appends before one that was acknowledged before they began.
+    /// Appends that precede another append in their list, although they began after it was acknowledged.
     #[serde(default)]
     reordered: u64,
-    /// Appends at another place than the acknowledged one.
+    /// Appends whose position differs from the acknowledged one.
     #[serde(default)]
     moved: u64,
-    /// Places of lists that hold none or several.
+    /// List positions that hold no append or several.
     #[serde(default)]
     holes: u64,
-    /// Accounts, and their sum, that do not hold what the transfers make of them.
+    /// Balances that do not match the stored transfers. A wrong total counts too.
     #[serde(default)]
     unbalanced: u64,
     /// Acknowledged by a member after another one had acknowledged on a later timeline.
@@ -94,8 +90,8 @@ impl Judgement {
         self
     }
 
-    /// What is wrong, except for lost rows. When the end of the WAL is lost, it is lost as a whole, so all of this must
-    /// hold in asynchronous mode, too.
+    /// Describes all violations except lost rows. Asynchronous mode can only lose the tail of the WAL, so these checks
+    /// apply to it too.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -134,9 +130,9 @@ impl fmt::Display for Judgement {
 pub(crate) struct Verdict {
     /// By log.
     pub(crate) writers: Vec<Judgement>,
-    /// Who acknowledged.
+    /// The members that acknowledged writes.
     members: Members,
-    /// Who was seen out of recovery.
+    /// The members that were observed out of recovery.
     primaries: Members,
     /// Clients whose logs are missing here, and why.
     #[serde(skip)]
@@ -146,9 +142,9 @@ pub(crate) struct Verdict {
 /// What was found about members.
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Members {
-    /// Pairs of them that did so on one timeline at once.
+    /// Pairs of members that acted as primary on one timeline at once.
     at_once: Vec<String>,
-    /// Acknowledgements that do not say whose they are.
+    /// Acknowledgements without a server or timeline.
     #[serde(default)]
     unjudged: u64,
 }
@@ -199,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    /// As the client reports it, with these numbers about its one writer and these pairs of members.
+    /// Builds a report with one writer, whose counters `numbers` overrides.
     fn verdict(numbers: &serde_json::Value, at_once: &[&str], unjudged: u64) -> Verdict {
         let mut writer = json!({
             "writer": "kept_1", "mode": "kept", "workload": "rows", "ok": 9, "error": 0, "unknown": 0, "ok_begun": 9,

@@ -5,7 +5,7 @@ use clap::ValueEnum as _;
 /// A fault of the primary, or of what is around it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Fault {
-    /// No fault: the primary is asked to hand over.
+    /// No fault: a planned switchover.
     Switchover,
     /// `kill -9` of the postmaster alone.
     Postmaster,
@@ -17,25 +17,25 @@ pub(crate) enum Fault {
     Walsender,
     /// SIGKILL to every process of the container at once, PID 1 included (K8).
     Container,
-    /// SIGKILL to the runtime's shim, whose child PID 1 is.
+    /// SIGKILL of the runtime's shim, the parent of PID 1.
     Shim,
     /// The pod deleted, with its whole grace period.
     Delete,
     /// The pod deleted with a grace period of 0.
     DeleteByForce,
-    /// The pod deleted while the controller is scaled to 0.
+    /// The pod deleted while the operator is scaled to 0.
     DeleteControllerDown,
-    /// Its node takes no new pod, and the pod is asked to leave by an eviction.
+    /// The primary's node is cordoned, and its pod is evicted.
     Drain,
-    /// Its node without power.
+    /// The primary's node loses power.
     NodePower,
-    /// Its node without network.
+    /// The primary's node loses its network.
     NodeNetwork,
-    /// Nothing that others send reaches its node; what it sends goes out.
+    /// The primary's node drops incoming packets, but can still send.
     NodeDeaf,
-    /// Nothing that its node sends goes out; what others send reaches it.
+    /// The primary's node drops outgoing packets, but can still receive.
     NodeMute,
-    /// Its node and the others do not hear each other; all of them hear the API server.
+    /// The primary's node is cut off from the other nodes. All nodes still reach the API server.
     CutFromPeers,
     /// SIGSTOP of the agent alone, beside a healthy PostgreSQL.
     AgentFrozen,
@@ -45,13 +45,13 @@ pub(crate) enum Fault {
     PostmasterFrozen,
     /// The freezer holds every process of the container; it thaws after the failover.
     PodFrozen,
-    /// SIGKILL of PID 1 alone, which takes the others along.
+    /// SIGKILL of PID 1 alone; the kernel then kills the container's other processes.
     SupervisorKilled,
-    /// All pods of its node in the freezer, and SIGSTOP of its kubelet; they go on after the failover.
+    /// All pods and the kubelet of the primary's node are frozen until after the failover.
     NodeFrozen,
-    /// Everything on its volume deleted, and its container killed: the node lives on.
+    /// The primary's volume is erased and its container killed. The node keeps running.
     VolumeLost,
-    /// Every PostgreSQL is restarted for a parameter, one after the other, the primary by a hand-over.
+    /// A parameter change restarts every PostgreSQL in turn, the primary with a switchover.
     RollingRestart,
     /// SIGKILL of the agent alone.
     AgentKilled,
@@ -67,23 +67,23 @@ pub(crate) enum Fault {
     StandbyFrozen,
     /// Everything on one standby's volume deleted, and its container killed.
     StandbyVolumeLost,
-    /// The wall clock of its PostgreSQL stepped an hour forward; needs an image whose clock can be stepped.
+    /// The primary's wall clock steps an hour forward. Needs an image whose clock can be stepped.
     ClockForward,
     /// The same, an hour back.
     ClockBack,
-    /// Its node takes no new pod.
+    /// The primary's node is cordoned.
     Cordon,
-    /// One member more is asked for, and cloned from the primary.
+    /// A member is added and cloned from the primary.
     MemberAdded,
-    /// Another certificate authority is asked for.
+    /// The certificate authority is rotated.
     AuthorityReplaced,
-    /// Its node and the API server do not hear each other; it hears the other nodes.
+    /// The primary's node is cut off from the API server, but still reaches the other nodes.
     CutFromApi,
-    /// What its node sends goes out at the pace of a slow line.
+    /// The outgoing traffic of the primary's node is throttled.
     SlowLink,
-    /// SIGSTOP of the kubelet of its node.
+    /// SIGSTOP of the kubelet on the primary's node.
     KubeletFrozen,
-    /// SIGKILL of the kubelet of its node, which starts it again.
+    /// SIGKILL of the kubelet on the primary's node. The node restarts it.
     KubeletKilled,
     /// SIGSTOP of the API server: connections are accepted and never answered.
     ApiDown,
@@ -97,34 +97,34 @@ pub(crate) enum Fault {
     EtcdFrozen,
     /// SIGKILL of etcd: the API server answers with errors, soon.
     EtcdKilled,
-    /// The controller scaled to 0.
+    /// The operator scaled to 0.
     ControllerDown,
-    /// SIGKILL of every process of the controller.
+    /// SIGKILL of every process of the operator.
     ControllerKilled,
-    /// Somebody removes the label `role` from its pod.
+    /// Somebody removes the label `role` from the primary's pod.
     LabelRemoved,
     /// Somebody writes `replica` into that label.
     LabelEdited,
-    /// Somebody gives the Service that leads writers to it a selector of every member.
+    /// Somebody adds a selector that matches every member to the write Service.
     ServiceEdited,
-    /// Somebody deletes the EndpointSlice that leads writers to it.
+    /// Somebody deletes the EndpointSlice of the write Service.
     SliceDeleted,
-    /// Somebody writes another address into the EndpointSlice that leads writers to it.
+    /// Somebody changes the address in the EndpointSlice of the write Service.
     SliceEdited,
     /// Somebody deletes the Lease that holds the record.
     RecordDeleted,
-    /// Somebody edits the record in its Lease; deleting that Lease mends it.
+    /// Somebody edits the record in its Lease. Deleting the Lease ends this fault.
     RecordEdited,
 }
 
 /// How a fault must affect the primary, the smallest effect first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Expected {
-    /// The same epoch, and writes go on meanwhile.
+    /// The epoch stays the same, and writes continue.
     Nothing,
-    /// Writes stop and go on, in the same epoch or in a later one.
+    /// Writes pause and then resume, in the same epoch or in a later one.
     Pause,
-    /// A later epoch, whoever leads in it.
+    /// A new epoch begins, with any member as leader.
     NewEpoch,
 }
 
@@ -144,7 +144,7 @@ impl FaultSequence {
         }
     }
 
-    /// Reads such a name; none for a fault that this version does not have.
+    /// Parses the output of [`Self::name`]. Returns `None` for an unknown fault.
     pub(crate) fn named(name: &str) -> Option<Self> {
         let fault = |name: &str| Fault::all().find(|fault| fault.name() == name);
         match name.split_once('+') {
@@ -153,7 +153,7 @@ impl FaultSequence {
         }
     }
 
-    /// For readers of a table.
+    /// A human-readable description.
     pub(crate) fn about(self) -> String {
         match self.then {
             None => self.first.about().to_owned(),
@@ -179,7 +179,7 @@ impl Fault {
         self.words().0
     }
 
-    /// For readers of a table.
+    /// A human-readable description.
     pub(crate) fn about(self) -> &'static str {
         self.words().1
     }
@@ -302,13 +302,12 @@ impl Fault {
         self.cuts_off() || matches!(self, Self::NodePower | Self::NodeFrozen)
     }
 
-    /// Whether the controller must be down. The controller would revert a switchover that is requested from the
-    /// members.
+    /// Whether the operator must be down. It would revert a switchover that is requested directly from the members.
     pub(crate) fn without_controller(self) -> bool {
         matches!(self, Self::Switchover | Self::DeleteControllerDown)
     }
 
-    /// Whether it needs the name of the controller.
+    /// Whether the fault needs the name of the operator's Deployment.
     pub(crate) fn concerns_controller(self) -> bool {
         self.without_controller() || matches!(self, Self::ControllerDown | Self::ControllerKilled)
     }

@@ -59,7 +59,7 @@ pub(super) async fn delete_record(world: &World, namespace: &str, lease: &str) -
     }
 }
 
-/// Changes a number in the record, without the marks that show a change of the members.
+/// Changes a number in the record directly, without the marks that identify a write by a member.
 pub(super) async fn edit_record(world: &World, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     let found = leases.get(lease).await.context("look for the record")?;

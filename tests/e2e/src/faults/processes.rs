@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt;
 use super::Victim;
 use crate::world::World;
 
-/// Bound of a command inside a container.
+/// Timeout of a command inside a container.
 const EXEC: Duration = Duration::from_secs(20);
 
 /// Runs a command in a member's PostgreSQL container and returns its standard output.

@@ -1,4 +1,4 @@
-//! Changes of a cluster that a user requests. They are no faults, but a second fault can meet the operator at work.
+//! Changes that a user requests. They are not faults, but they let a second fault hit while the operator is working.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;

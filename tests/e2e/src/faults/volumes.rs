@@ -61,7 +61,6 @@ impl SmallDisk {
         Ok(disk)
     }
 
-    /// Fills the disk.
     pub(crate) async fn fill(&self, world: &World) -> Result<()> {
         let script = format!("dd if=/dev/zero of={0}/filler bs=64k 2>/dev/null; df -m {0}", self.directory);
         self.shell(world, &script).await.context("fill the disk").map(|seen| world.say(seen.trim()))

@@ -13,7 +13,7 @@ use crate::snapshot::Snapshot;
 use crate::wait;
 use crate::world::World;
 
-/// Turned red by: a role in `pg_hba.conf` left out, `pgread` listing the primary, a label before the role.
+/// Fails if `pg_hba.conf` lacks a role, `pgread` lists the primary, or a pod is labelled before it has that role.
 pub(crate) async fn ready(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.whole(world, 3, FORM).await?;
@@ -74,7 +74,7 @@ async fn check_pages(world: &World, namespace: &str, pod: &str) -> Result<()> {
     Ok(())
 }
 
-/// Turned red by: cloning where the volume still holds the member (the incarnation changes), a claim that is replaced.
+/// Fails if a member with an intact volume is cloned (its incarnation changes), or its claim is replaced.
 pub(crate) async fn members(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;

@@ -1,7 +1,7 @@
 //! All nodes lose their power at once and are booted one after another, in every order.
 //!
-//! Turned red by: an election that does not wait for the copy which has the last acknowledged commits, members that need an
-//! operator, a human or each other to start at all.
+//! Fails if an election does not wait for the member with the last acknowledged commits, or members cannot start
+//! without the operator, a human or each other.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::snapshot::Member;
 use crate::wait;
 use crate::world::{World, now};
 
-/// From the last start of a node until the cluster is whole. Three nodes start at once on one machine.
+/// Timeout from the last node's start until the cluster is healthy. Three nodes start at once on one machine.
 const RETURN: Duration = Duration::from_secs(360);
 
 /// Every order of the primary, which is 0, and its two standbys.

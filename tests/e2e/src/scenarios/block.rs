@@ -22,8 +22,8 @@ const STALL: Duration = Duration::from_secs(20);
 
 /// Deletes the pods of both standbys while no node accepts pods, so that the new ones have to wait.
 ///
-/// Turned red by: a primary that gives up its last standbys under `block`, one that closes the door to readers while it
-/// waits, a write that was let through and is lost, a condition that says all is well.
+/// Fails if the primary drops its last standbys under `block` or refuses readers while it waits, an acknowledged write
+/// is lost, or the condition does not report the missing quorum.
 pub(crate) async fn without_standbys(world: &World) -> Result<()> {
     let namespace = world.namespace("block").await?;
     let change = json!({"spec": {"durability": {"acks": 1, "whenShort": "block"}}});

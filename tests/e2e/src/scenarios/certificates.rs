@@ -1,7 +1,7 @@
 //! The certificate authority is replaced while clients write (K10).
 //!
-//! Turned red by: a leaf that is signed by the new authority before every member trusts it, a member that needs a restart
-//! to take it, an old authority that is never let go.
+//! Fails if the new authority signs a certificate before every member trusts it, a member needs a restart to load its
+//! certificate, or the old authority is never removed.
 
 use std::time::Duration;
 

@@ -23,11 +23,11 @@ use crate::world::World;
 
 /// A role and a database for the cluster of `minimal.yaml`.
 pub(super) const EXAMPLE: &str = "databases.yaml";
-/// From apply to `Ready`.
+/// Timeout from apply to `Ready`.
 const MADE: Duration = Duration::from_secs(60);
 
-/// Turned red by: an operator without rights on the resources, a Secret that does not log in, a role that does not own its database, a
-/// finalizer that nobody takes away, one that is taken away although nothing was dropped.
+/// Fails if the operator lacks permissions on the resources, the Secret's login fails, the role does not own its
+/// database, or the finalizer is either never removed or removed without a drop.
 pub(crate) async fn from_resources(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.whole(world, 3, FORM).await?;
@@ -81,7 +81,7 @@ where
     Ok(())
 }
 
-/// Deletes the resource together with what it has made.
+/// Deletes the resource together with its role or database.
 async fn drop_and_wait<K>(objects: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,

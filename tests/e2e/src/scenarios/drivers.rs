@@ -16,7 +16,7 @@ use crate::cluster::FORM;
 use crate::world::World;
 
 const POD: &str = "drivers";
-/// For all programs in both containers, one after another.
+/// Timeout for all programs in both containers, one after another.
 const BOUND: Duration = Duration::from_secs(300);
 
 /// The ways to connect that `tests/drivers/run.sh` knows.
@@ -37,7 +37,7 @@ const DRIVERS: [(&str, bool); 12] = [
     ("sqlx", true),
 ];
 
-/// Turned red by: a parameter in `uri` that a driver does not know, a certificate that does not carry the host of the Secret.
+/// Fails if a driver rejects a parameter in `uri`, or the certificate does not cover the Secret's host.
 pub(crate) async fn connect(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.whole(world, 3, FORM).await?;

@@ -1,7 +1,7 @@
 //! The elector runs as a sidecar of an application that asks it every 100 ms who leads.
 //!
-//! Turned red by: a leader that goes by the record instead of its own deadline (an isolated pod claims beside its
-//! successor), a release that is not written (the deleted leader is waited for), a watch that is not followed.
+//! Fails if a leader trusts the record instead of its own deadline (an isolated pod then leads beside its successor), a
+//! deleted leader does not release its lease, or the electors ignore their watch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const DEADLINE: Duration = Duration::from_secs(8);
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// Target for a new leader after the TTL has expired.
 const SLACK: Duration = Duration::from_secs(1);
-/// Bound of every wait.
+/// Timeout of every wait.
 const BOUND: Duration = Duration::from_secs(120);
 /// How long an outage of the API server lasts.
 const OUTAGE: Duration = Duration::from_secs(60);

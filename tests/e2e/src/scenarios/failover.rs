@@ -1,7 +1,7 @@
-//! The primary fails in different ways; afterwards the cluster becomes whole again by itself.
+//! The primary fails in different ways; afterwards the cluster must recover by itself.
 //!
-//! Turned red by: acknowledging with an empty `synchronous_standby_names`, promoting a standby that is behind, leaving
-//! the old primary in `pgwrite`, a standby that needs help to come back.
+//! Fails if a primary acknowledges with an empty `synchronous_standby_names`, a lagging standby is promoted, the old
+//! primary stays in `pgwrite`, or a standby needs help to rejoin.
 
 use std::time::{Duration, Instant};
 
@@ -70,8 +70,8 @@ pub(crate) async fn run_fault_on(
 /// before it restarts that one; a container that also ended by itself would soon wait for minutes, so every restart
 /// must be one that the scenario caused.
 ///
-/// Turned red by: a supervisor that ends when PostgreSQL does, a liveness probe that kills a member in recovery, a member
-/// that needs another pod to come back.
+/// Fails if the supervisor exits with PostgreSQL, a liveness probe kills a member in recovery, or a member needs a new
+/// pod to rejoin.
 pub(crate) async fn kill_container_repeatedly(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -127,8 +127,8 @@ async fn wait_for_restarts(world: &World, cluster: &Cluster, before: &Member, ti
 
 /// Stops the postmaster of the primary for a second, which must change nothing, and then for good.
 ///
-/// Turned red by: an agent that believes its kept session, which a stopped postmaster's backends answer; one that takes a
-/// moment for an end.
+/// Fails if the agent relies on its open session, which still works while the postmaster is stopped, or if it treats a
+/// short pause as a failure.
 pub(crate) async fn postmaster_frozen(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -166,8 +166,8 @@ pub(crate) async fn cut_from_peers(world: &World) -> Result<()> {
 
 /// Cuts off the primary while a client on its node keeps a connection to it.
 ///
-/// Turned red by: a primary that goes on acknowledging alone, or one that shrinks its electorate without the record; standbys
-/// that take a primary for well because they hear it, or because it still writes to the API server.
+/// Fails if the primary keeps acknowledging alone or shrinks its electorate without the record, or if standbys consider
+/// it healthy because they still hear it or because it still writes to the API server.
 async fn cut_off_with_session(world: &World, cluster: &Cluster, fault: Fault) -> Result<()> {
     let before = cluster.whole(world, 3, FORM).await?;
     let primary = before.leader_pod()?.clone();
@@ -196,7 +196,7 @@ async fn cut_off_with_session(world: &World, cluster: &Cluster, fault: Fault) ->
     let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
-    // Until now, since a former primary must not acknowledge anything after its return, either.
+    // Count up to now, because a former primary must not acknowledge anything after its return either.
     let alone = inside.between(world, cut, now()).await?;
     // Without an attempt the test would show nothing.
     ensure!(
@@ -243,7 +243,7 @@ pub(crate) fn leader_change(before: &Snapshot, after: &Snapshot) -> String {
     format!("{} (epoch {}) → {} (epoch {})", name(before), epoch(before), name(after), epoch(after))
 }
 
-/// Makes this member the primary: freezes the other standbys while the primary hands over.
+/// Makes `wanted` the primary by freezing the other standbys during a switchover.
 pub(crate) async fn make_leader(
     world: &World,
     cluster: &Cluster,

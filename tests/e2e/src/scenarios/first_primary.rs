@@ -58,7 +58,7 @@ fn cases() -> Vec<Case> {
 
 /// Creates all clusters at once, and one whose database is called `postgres`.
 ///
-/// Turned red by: an error that only a pod's log has, a correction that is refused, one that members do not follow.
+/// Fails if an error appears only in a pod's log, or a correction is refused or not applied by the members.
 pub(crate) async fn corrected(world: &World) -> Result<()> {
     let namespace = world.namespace("corrections").await?;
     let made = async |name: &str, spec: &Value| {

@@ -1,7 +1,7 @@
 //! A user forces a promotion with `allowDataLoss` after more nodes were lost than an election allows.
 //!
-//! Turned red by: an election that counts copies which nobody has heard, a request that is not handed to the members or is
-//! granted twice, a status that forgets the loss, a former primary that needs a human to come back.
+//! Fails if an election counts unreachable members, the request does not reach the members or is granted twice, the
+//! status forgets the loss, or the former primary needs manual help to rejoin.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ use crate::world::{World, now};
 
 /// How long the scenario checks that nobody is elected: enough for several elections.
 const LEADERLESS: Duration = Duration::from_secs(15);
-/// From the request to the promotion. The lease of the operator may have to expire first, when its holder was on a lost
-/// node.
+/// Timeout from the request to the promotion. The lease of the operator may have to expire first, when its holder was
+/// on a lost node.
 const TOLD: Duration = Duration::from_secs(120);
-/// For the two nodes to start again.
+/// Timeout for the two nodes to start again.
 const RETURN: Duration = Duration::from_secs(360);
 
 /// Cuts the power of the nodes of the primary and of one standby, and promotes the last member by force.

@@ -1,6 +1,6 @@
 //! Manifests that are refused at admission, each with the message that its author sees.
 //!
-//! Turned red by: a rule left out of the CRD, or a message that does not name the field.
+//! Fails if the CRD lacks a rule, or a message does not name the field.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams, ValidationDirective};

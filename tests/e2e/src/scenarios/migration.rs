@@ -16,7 +16,7 @@ use crate::world::World;
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("../../../../crates/postgres/tests/servers/migration/source.sql");
 const POD: &str = "migrate";
-/// For a dump of some megabytes and two restores.
+/// Timeout for a dump of some megabytes and two restores.
 const BOUND: Duration = Duration::from_secs(300);
 
 /// Creates the locale of the old server, which the test images lack.
@@ -35,7 +35,7 @@ content \"$OLD\" > old.sql
 content \"$NEW\" > new.sql
 diff old.sql new.sql && echo \"$(wc -l < new.sql) lines are equal\"";
 
-/// Turned red by: an object that is not restored, a warning of `pg_restore`, a command of the page that does not work.
+/// Fails if an object is not restored, `pg_restore` warns, or a documented command does not work.
 pub(crate) async fn from_15(world: &World) -> Result<()> {
     let namespace = world.namespace("migration").await?;
     let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &cluster_changes()).await?;

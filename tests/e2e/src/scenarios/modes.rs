@@ -20,7 +20,7 @@ use crate::world::{World, now};
 /// `maxLag` of the asynchronous example, in bytes.
 const MAX_LAG: i64 = 16 << 20;
 
-/// Turned red by: an example that the schema refuses, a Service name of the spec that is not used.
+/// Fails if the schema rejects an example, or a Service name in the spec is ignored.
 pub(crate) async fn examples(world: &World) -> Result<()> {
     let mut files: Vec<String> = std::fs::read_dir(world.tree.join("examples"))
         .context("list the examples")?
@@ -51,8 +51,8 @@ pub(crate) async fn examples(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Turned red by: a primary that waits for ever for the only standby, a standby that takes over though it was shrunk
-/// away.
+/// Fails if the primary waits for its only standby for ever, or a standby takes over after it was removed from the
+/// electorate.
 pub(crate) async fn two_instances(world: &World) -> Result<()> {
     let namespace = world.namespace("two").await?;
     let cluster = Cluster::from_example(world, &namespace, "two-instances.yaml", &json!({})).await?;
@@ -75,8 +75,8 @@ pub(crate) async fn two_instances(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Turned red by: a primary that stops with its lease while everybody confirms it, a failover before the old lease has run out, a loss that is not told, a planned hand-over that loses or that
-/// waits for an electorate, of which there is none here.
+/// Fails if the primary stops at lease expiry although all peers confirm it, a failover precedes that expiry, a loss is
+/// not reported, or a switchover loses data or waits for an electorate, which this mode does not have.
 pub(crate) async fn asynchronous(world: &World) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
@@ -140,8 +140,8 @@ async fn change_pod_template(world: &World, cluster: &Cluster) -> Result<()> {
     client.finish(world, cluster).await.map(drop)
 }
 
-/// As platforms do it that choose a user without an entry in any passwd. Turned red by: initdb, psql or a clone without
-/// the generated passwd file (P26), a file of the volume that only one user may read.
+/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable by only one
+/// user, or if initdb, psql or a clone runs without the generated passwd file (P26).
 pub(crate) async fn arbitrary_user(world: &World) -> Result<()> {
     let namespace = world.namespace("user").await?;
     let user = 1_000_650_000;
@@ -159,7 +159,7 @@ pub(crate) async fn arbitrary_user(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Turned red by: a setting that only one major knows, a tool of another major, a rewind that believes 15's control file.
+/// Fails if a setting exists in only one major, a tool of another major runs, or a rewind trusts 15's control file.
 pub(crate) async fn majors(world: &World) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;

@@ -1,4 +1,4 @@
-//! What a user deletes by mistake comes back, but not while the cluster is paused.
+//! The operator recreates objects that a user deletes by mistake, except while the cluster is paused.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use crate::world::{World, now};
 /// How long the scenario waits for a change that must not happen.
 const NOTHING_HAPPENS: Duration = Duration::from_secs(6);
 
-/// Turned red by: a kind that the operator does not watch, a slice that only a failover writes again, a new CA or password
-/// in place of the old one while members still use it.
+/// Fails if the operator does not watch a kind, only a failover recreates an EndpointSlice, or a CA or password is
+/// replaced while members still use it.
 pub(crate) async fn come_back(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn come_back(world: &World) -> Result<()> {
     delete_and_wait::<Secret>(world, &cluster, &names::app_secret(name)).await?;
     let client = start_bystander(world, &cluster, &after).await?;
 
-    // Its pods are deleted together with the StatefulSet; their data must stay.
+    // The pods are deleted together with the StatefulSet; their data must survive.
     let since = now();
     delete_and_wait::<StatefulSet>(world, &cluster, &names::stateful_set(name)).await?;
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
@@ -79,7 +79,7 @@ pub(crate) async fn come_back(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Turned red by: a write of the operator while paused, an election that asks the operator.
+/// Fails if the operator writes while the cluster is paused, or an election depends on the operator.
 pub(crate) async fn paused(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;

@@ -14,8 +14,8 @@ use crate::scenarios::failover::{HANG, start_bystander};
 use crate::wait;
 use crate::world::{World, now};
 
-/// P19. Turned red by: a restart for what a reload changes, a primary with more connections than its standbys, a member
-/// that keeps `pending_restart`.
+/// Fails if a reloadable parameter causes a restart, a member stays in `pending_restart`, or the primary allows more
+/// connections than its standbys (P19).
 pub(crate) async fn changed(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;

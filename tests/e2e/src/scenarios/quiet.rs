@@ -1,7 +1,7 @@
 //! A cluster without load uses little memory and writes nothing to the API server but renewals of its lease.
 //!
-//! Turned red by: a status or a slice that is written again without a change, a controller that spins on its own writes,
-//! an agent that grows.
+//! Fails if an unchanged status or EndpointSlice is rewritten, the operator reconciles in a loop on its own writes, or
+//! an agent uses too much memory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +35,7 @@ pub(crate) async fn at_rest(world: &World) -> Result<()> {
     cluster.whole(world, 3, FORM).await?;
     let members = format!("system:serviceaccount:{}:", cluster.namespace);
     let users = [members.as_str(), OPERATORS];
-    // The writes of the formation must end first.
+    // Wait until the writes from creating the cluster have ended.
     wait::until("five seconds without a write but renewals", FORM, async || {
         let now = Timestamp::now();
         let mut others = requests(&audit_log()?, now.checked_sub(SETTLED)?, now, &users)?;

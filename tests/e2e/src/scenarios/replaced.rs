@@ -1,6 +1,6 @@
 //! A member whose node is gone for good is cloned anew on another (K14).
 //!
-//! Turned red by: a claim that pins the pod to the lost node for ever, a volume given up while the node is merely away.
+//! Fails if a claim pins the pod to the lost node for ever, or a volume is given up while its node may still return.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -78,6 +78,6 @@ pub(crate) async fn node_gone(world: &World) -> Result<()> {
     .await?;
     judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
     client.finish(world, &cluster).await?;
-    // What the others find should be spread over all nodes again.
+    // Later scenarios need a cluster that is spread over all nodes again.
     world.discard_shared().await
 }

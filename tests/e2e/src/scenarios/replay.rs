@@ -1,6 +1,6 @@
-//! What the agents of a real cluster decided, the same code decides again from their logs.
+//! Replays the decision logs of a real cluster's agents, and expects the same decisions.
 //!
-//! Turned red by: an agent whose memory is fed with more than its log says, a view that does not survive being written.
+//! Fails if an agent's state depends on input that it does not log, or a view changes when it is serialised.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -10,10 +10,10 @@ use crate::faults::{Fault, exec};
 use crate::scenarios::failover;
 use crate::world::World;
 
-/// Where the agents write; a volume of the pod that everybody may write to.
+/// The agents' decision log, on a world-writable volume of the pod.
 const LOG: &str = "/tmp/decisions.jsonl";
 
-/// Two failovers with logs, then both members' logs are replayed.
+/// Causes two failovers, then replays every member's log.
 pub(crate) async fn decisions(world: &World) -> Result<()> {
     let namespace = world.namespace("replay").await?;
     let container = json!({"name": "postgres", "env": [{"name": "MATRIARCH_DECISION_LOG", "value": LOG}]});

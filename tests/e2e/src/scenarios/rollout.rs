@@ -1,8 +1,8 @@
 //! Edits whose mistake shows only in the cluster: the roll-out stops at the first member, is reverted, and a condition
 //! reports it (K12).
 //!
-//! Turned red by: rolling on to the second member, leaving the bad template in the StatefulSet, a heal that needs a pod
-//! deleted by hand.
+//! Fails if the roll-out continues to the second member, the bad template stays in the StatefulSet, or recovery
+//! requires deleting a pod by hand.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ use crate::world::{World, now};
 
 /// A value that the schema accepts, that PostgreSQL refuses, and that needs a restart.
 ///
-/// Turned red by: a restart with the new value before anybody checked it, the refusal told by another condition or as a
-/// success, the last good value given up.
+/// Fails if PostgreSQL restarts with the unchecked value, `SpecValid` does not report the refusal, or the last good
+/// value is lost.
 pub(crate) async fn bad_parameter(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -52,7 +52,7 @@ pub(crate) async fn bad_parameter(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// An image that no node has and that may not be pulled: a registry that does not answer would only be waited for. A pod that is
+/// Sets an image that no node has. Pulling is disabled to avoid waiting for an unreachable registry. A pod that is
 /// deleted meanwhile must get the last good template.
 pub(crate) async fn missing_image(world: &World) -> Result<()> {
     let cluster = world.shared().await?;

@@ -1,5 +1,5 @@
-//! What is created for Patroni: the manifests beside this crate, and what they name and cannot hold, passwords and a
-//! certificate, so that clients are the same as ours in every respect, TLS included.
+//! Creates Patroni's objects: the manifests in `peers/patroni`, plus generated passwords and a certificate. Clients
+//! thus connect exactly as they do to our clusters, including TLS.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -13,11 +13,11 @@ use super::super::load::Load;
 use crate::cluster::{Cluster, merge};
 use crate::world::World;
 
-/// Everything but the next ones, in the order of creation.
+/// All objects except the ConfigMap and the Secrets, in the order of creation.
 const OBJECTS: &str = include_str!("../../../peers/patroni/objects.yaml");
 /// Patroni's configuration without its times.
 const CONFIGURATION: &str = include_str!("../../../peers/patroni/patroni.yml");
-/// What is done in a new database.
+/// The SQL that initialises a new database.
 const APP: &str = include_str!("../../../peers/patroni/app.sql");
 
 pub(super) async fn create(world: &World, cluster: &Cluster, times: &str, under: Option<Load>) -> Result<()> {
@@ -131,7 +131,7 @@ mod tests {
             let text = map["data"]["patroni.yml"].as_str().unwrap();
             let dcs = serde_json::from_str::<Value>(text).unwrap()["bootstrap"]["dcs"].clone();
             let of = |key: &str| dcs[key].as_u64().unwrap();
-            // Patroni's own rule; it would change what breaks it, and say so only in its log.
+            // Patroni enforces this rule by adjusting the values, and reports that only in its log.
             assert!(of("loop_wait") + 2 * of("retry_timeout") <= of("ttl"));
             assert!(of("ttl") >= 20 && of("loop_wait") >= 1 && of("retry_timeout") >= 3);
             assert_eq!(dcs["synchronous_mode"], "quorum");

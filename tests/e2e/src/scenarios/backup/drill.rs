@@ -1,4 +1,4 @@
-//! Restore drills: one that passes, and one that a check fails.
+//! Restore drills: one passes, and one fails its SQL check.
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
@@ -10,8 +10,8 @@ use crate::cluster::{Cluster, FORM};
 use crate::wait;
 use crate::world::World;
 
-/// Turned red by: a temporary cluster that archives, checks that run as superuser, an operator without the right to create
-/// PostgresClusters, a drill that leaves volumes behind.
+/// Fails if the temporary cluster archives, checks run as superuser, the operator may not create PostgresClusters, or a
+/// drill leaves volumes behind.
 pub(crate) async fn drills(world: &World) -> Result<()> {
     let cluster = start_cluster(world, "backup-drill", 3).await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -31,7 +31,7 @@ pub(crate) async fn drills(world: &World) -> Result<()> {
     world.remove_namespace(&cluster.namespace).await
 }
 
-/// Waits for a drill with these checks that ends with this status of its condition, and until nothing is left of it.
+/// Schedules a drill with these checks. Waits until its condition has `status` and its cluster and volume are gone.
 async fn drill(world: &World, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let wanted = json!({"cron": "* * * * *", "sql": checks});
@@ -45,7 +45,7 @@ async fn drill(world: &World, cluster: &Cluster, checks: &Value, status: &str) -
         Ok(last.filter(|_| is_so).ok_or_else(|| format!("{condition:?}, {:?}", there.restore_drill)))
     })
     .await?;
-    // Otherwise the next one begins within a minute.
+    // Remove the schedule, or the next drill would begin within a minute.
     cluster.patch(world, &json!({"spec": {"backup": {"restoreDrill": null}}})).await?;
     let name = names::restore_drill(&cluster.name);
     wait::until("nothing is left of the drill", FORM, async || {

@@ -1,6 +1,6 @@
 //! The store is unreachable for ten minutes, in which more WAL is written than the volumes may keep (B5).
 //!
-//! Turned red by: WAL that piles up without limit, a gap that is not reported or that a new leader forgets.
+//! Fails if WAL piles up without limit, the gap is not reported, or a new leader forgets the gap.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::cluster::HEAL;
 use crate::faults::exec;
 use crate::world::World;
 
-/// So many rows are written at this interval. Each takes a segment of 4 MiB, 800 MiB in all.
+/// One row is written per [`INTERVAL`]. Each uses a WAL segment of 4 MiB, 800 MiB in total.
 const ROWS: u32 = 200;
 const INTERVAL: Duration = Duration::from_secs(3);
-/// A fifth of the volume for waiting WAL, a tenth for that between checkpoints, and some slack.
+/// A fifth of the volume for unarchived WAL, a tenth for the WAL between checkpoints, and some slack.
 const MOST_WAL_MIB: u32 = 400;
 
 pub(crate) async fn close_gap(world: &World) -> Result<()> {

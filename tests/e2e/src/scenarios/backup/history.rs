@@ -1,7 +1,7 @@
-//! A restore to a moment under load, and one to the end, of a cluster that has had failovers.
+//! Restores a cluster that has had failovers, once to a point in time under load and once to the end of the archive.
 //!
-//! Turned red by: a restore that follows the first timelines only, a standby that lets go of segments too early, a former primary
-//! whose last writes get into the archive.
+//! Fails if a restore follows only the first timelines, a standby removes segments too early, or the last writes of a
+//! former primary reach the archive.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use crate::world::{World, now};
 
 /// All rows of the clients.
 const ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
-/// How long clients write before and after the moment.
+/// How long clients write before and after the restore target.
 const WRITING: Duration = Duration::from_secs(3);
 
-/// Three failovers, a moment under load, and then a primary that is cut off while clients write to it.
+/// Causes three failovers, picks a restore target under load, then cuts off the primary while clients write to it.
 pub(crate) async fn failovers(world: &World) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
-    // The node that is cut off later must be another one.
+    // The store's node must not be the one that is cut off later.
     let spared = store::node(world, &namespace).await?;
     let client = Client::start(
         world,
@@ -74,7 +74,7 @@ pub(crate) async fn failovers(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Cuts off the leader's node, on which a client goes on writing to it. Returns that client when the cluster is whole again.
+/// Cuts off the leader's node while a client on it keeps writing. Returns that client once the cluster has recovered.
 async fn cut_off_the_leader(world: &World, cluster: &Cluster, client: &Client) -> Result<Client> {
     let seen = cluster.whole(world, 3, HEAL).await?;
     let leader = seen.leader().and_then(|leader| seen.member(leader)).context("nobody leads")?.clone();

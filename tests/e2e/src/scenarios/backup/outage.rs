@@ -1,6 +1,6 @@
-//! The store is away while much is written, and the leader's volume is lost meanwhile.
+//! The store is unreachable during heavy writes, and the leader's volume is lost meanwhile.
 //!
-//! Turned red by: standbys that let go of segments before they are archived, a new leader that archives only what it writes itself.
+//! Fails if standbys remove segments before they are archived, or a new leader archives only its own WAL.
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
@@ -13,16 +13,16 @@ use super::{archive_all, backed_up, backup, expect_condition, restore, sql, stor
 use crate::cluster::{Cluster, FORM, HEAL};
 use crate::world::World;
 
-/// Some 200 MB of rows, in so many statements of so many rows.
+/// `STATEMENTS` inserts of [`ROWS`] rows each write about 200 MB.
 const STATEMENTS: usize = 20;
 const ROWS: usize = 10_000;
 const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
 
-/// Nothing of that is missing in the archive afterwards.
+/// Checks that the archive contains all writes from the outage afterwards.
 pub(crate) async fn outage(world: &World) -> Result<()> {
     let namespace = world.namespace("backup-outage").await?;
     store::start(world, &namespace).await?;
-    // A fifth of the volume is for files that wait.
+    // Unarchived WAL may use a fifth of the volume.
     let change = json!({"spec": {"backup": backup(), "storage": {"size": "2Gi"}}});
     let original = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
     original.whole(world, 3, FORM).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-/// Who wrote a row, and its number.
+/// The writer's name and the attempt number.
 pub(super) type Row = (String, i64);
 
 #[derive(Deserialize)]
@@ -15,8 +15,8 @@ enum Line {
     Writer { writer: String, mode: String },
 }
 
-/// What differs from a restore to a moment, in microseconds since 1970. Every row that was acknowledged before it must be there,
-/// and none whose attempt began after it. Returns also how many rows there are of the first kind.
+/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before it must exist, and rows attempted
+/// after it must not. Returns the number of required rows, and the violations.
 pub(super) fn compare(log: &str, restored: &BTreeSet<Row>, moment: u64) -> Result<(usize, Vec<String>)> {
     let (mut writer, mut acknowledged, mut wrong) = (None, 0, Vec::new());
     for (number, line) in log.lines().enumerate() {

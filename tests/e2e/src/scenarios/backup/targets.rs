@@ -1,6 +1,6 @@
 //! Restores to each kind of target, and mistakes in `bootstrap.restore`.
 //!
-//! Turned red by: a restore that ignores its target, a refusal that does not say what can be restored.
+//! Fails if a restore ignores its target, or a refusal does not say what can be restored.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::READY;

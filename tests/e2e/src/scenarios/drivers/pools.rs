@@ -12,7 +12,7 @@ use crate::wait;
 use crate::world::World;
 
 const POD: &str = "pools";
-/// From the start of the pod to the first write of every pool: five runtimes start at once on half a processor.
+/// Timeout for the first write of every pool. Five runtimes start at once on half a CPU.
 const STARTED: Duration = Duration::from_secs(120);
 /// The programs give up after three minutes.
 const ENDED: Duration = Duration::from_secs(240);
@@ -30,8 +30,8 @@ const POOLS: [&str; 9] = [
     "sqlx",
 ];
 
-/// Turned red by: an error during a failover that `docs/connect.md` does not name, a former primary that still takes writes, an
-/// acknowledged write that is gone.
+/// Fails if a failover causes an error that `docs/connect.md` does not list, a former primary still accepts writes, or
+/// an acknowledged write is lost.
 pub(crate) async fn recover(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.whole(world, 3, FORM).await?;
@@ -65,7 +65,7 @@ struct Use<'a> {
     longest: &'a str,
 }
 
-/// The pools that went on and whose acknowledged writes are all in the database, each once.
+/// The pools that recovered and whose acknowledged writes are all in the database, each once.
 fn uses(lines: &str) -> BTreeMap<&str, Use<'_>> {
     let fields: Vec<Vec<_>> = lines.lines().map(|line| line.split('\t').collect()).collect();
     let counted = |pool: &str, acknowledged: &str| {

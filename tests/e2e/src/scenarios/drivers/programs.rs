@@ -68,7 +68,6 @@ impl Programs {
             .with_context(|| format!("read the log of {container} in {}", self.name))
     }
 
-    /// Deletes the pod.
     pub(super) async fn delete(self) -> Result<()> {
         let deleted = self.pods.delete(self.name, &DeleteParams::default()).await;
         deleted.map(drop).with_context(|| format!("delete the pod {}", self.name))
@@ -88,7 +87,7 @@ pub(super) fn container(name: &str, arguments: &[&str], environment: &Value) -> 
             {"name": "NODE_EXTRA_CA_CERTS", "value": "/app/ca.crt"},
         ],
         "envFrom": environment,
-        // Little, so that a timeout that a slow start exceeds is found.
+        // The low CPU limit exposes timeouts that are too short for a slow start.
         "resources": {"requests": {"cpu": "10m"}, "limits": {"cpu": "500m"}},
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
         "volumeMounts": [{"name": "app", "mountPath": "/app", "readOnly": true}],
