@@ -1,5 +1,5 @@
-//! How fast a sidecar answers under a steady load, whether it keeps up or not: each request is due at its own time, and
-//! one that is late because those before it were slow counts as slow (`docs/elector.md`).
+//! Measures a sidecar's latency at a fixed request rate. Latency counts from the time at which a request was due, so it
+//! includes the delay that earlier, slow requests cause (`docs/elector.md`).
 //!
 //! `cargo run --release -p matriarch-elector --example answers -- --url http://127.0.0.1:4040 --rate 1000 --seconds 20`
 
@@ -21,32 +21,32 @@ struct Options {
     /// The sidecar, by address and port.
     #[arg(long, default_value = "http://127.0.0.1:4040")]
     url: String,
-    /// What is asked for.
+    /// The path to request.
     #[arg(long, default_value = "/")]
     path: String,
     /// Requests per second.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// For how long.
+    /// The duration of the measurement.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
-    /// Over how many connections.
+    /// The number of concurrent connections.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     connections: u32,
-    /// A new connection for each request, as clients without a pool have it.
+    /// Open a new connection for each request, like a client without a pool.
     #[arg(long)]
     connect: bool,
-    /// The sidecar's process, whose memory and processor time are told, too.
+    /// The sidecar's process id, to also report its memory and processor time.
     #[arg(long)]
     pid: Option<u32>,
 }
 
-/// What one connection saw.
+/// The measurements of one connection.
 #[derive(Default)]
 struct Seen {
-    /// From when each request was due.
+    /// Latencies from the time at which each request was due.
     due: Vec<Duration>,
-    /// From when each was sent.
+    /// Latencies from the time at which each request was sent.
     sent: Vec<Duration>,
     errors: Vec<String>,
 }
@@ -132,7 +132,7 @@ fn resident(pid: u32) -> Result<String> {
     Ok(lines.collect::<Vec<_>>().join("; "))
 }
 
-/// Processor time of a process in ticks, the system's part included.
+/// User plus system time of a process, in ticks.
 fn ticks(pid: u32) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("read the process's times")?;
     let (_, fields) = stat.rsplit_once(") ").context("the process's times")?;

@@ -1,5 +1,5 @@
-//! How long nobody leads after a step-down, or after the leader's process was killed: three sidecars over one Lease of
-//! a real API server, again and again (`docs/elector.md`).
+//! Measures the time without a leader after the leader steps down or is killed. Three sidecars compete for one Lease on
+//! a real API server (`docs/elector.md`).
 //!
 //! `cargo run --release -p matriarch-elector --example failover -- --program target/release/matriarch-elector \
 //! --kubeconfig FILE --namespace NAME [--crash]`
@@ -19,16 +19,16 @@ mod ask;
 
 use ask::{Connection, percentiles};
 
-/// Measures fail-overs.
+/// Measures failovers.
 #[derive(Debug, Parser)]
 struct Options {
-    /// The elector.
+    /// The path of the elector's binary.
     #[arg(long)]
     program: PathBuf,
-    /// How it reaches the API server.
+    /// The kubeconfig for the sidecars.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// Where the Lease is: a namespace that exists.
+    /// The namespace of the Lease, which must exist.
     #[arg(long)]
     namespace: String,
     /// The name of the Lease.
@@ -37,17 +37,17 @@ struct Options {
     /// The TTL in seconds.
     #[arg(long, default_value_t = 3)]
     ttl: u32,
-    /// How many fail-overs.
+    /// The number of failovers.
     #[arg(long, default_value_t = 50)]
     times: u32,
-    /// The leader's process is killed instead of asked.
+    /// Kill the leader instead of asking it to step down.
     #[arg(long)]
     crash: bool,
 }
 
-/// How long anything but a fail-over may take.
+/// The timeout of every wait.
 const LONG: Duration = Duration::from_secs(120);
-/// Between two looks.
+/// The polling interval.
 const PACE: Duration = Duration::from_millis(20);
 
 struct Sidecar {
@@ -75,7 +75,7 @@ impl Sidecar {
     }
 
     fn end(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -98,7 +98,7 @@ fn main() -> Result<()> {
     let mut times = Vec::new();
     for turn in 0..options.times {
         let leader = settled(&sidecars)?;
-        // At another moment between two renewals each time.
+        // Start each failover at a different point of the renewal interval.
         let part = u64::from(options.ttl) * 1000 / 3 * u64::from(turn % 10) / 10;
         std::thread::sleep(Duration::from_millis(part));
         let took = fail_over(&options, &mut sidecars, leader)?;
@@ -110,7 +110,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Waits until one leads and all know all; which one.
+/// Waits until exactly one sidecar leads and each knows all candidates. Returns the leader's index.
 fn settled(sidecars: &[Sidecar]) -> Result<usize> {
     let start = Instant::now();
     loop {
@@ -132,7 +132,7 @@ fn settled(sidecars: &[Sidecar]) -> Result<usize> {
     }
 }
 
-/// From the request or the kill until another one says that it leads.
+/// Measures the time from the step-down or kill until another sidecar reports that it leads.
 fn fail_over(options: &Options, sidecars: &mut [Sidecar], leader: usize) -> Result<Duration> {
     let old = sidecars.get_mut(leader).context("the leader")?;
     let epoch = status(old.address, "/status")?["epoch"].as_u64().context("the leader's epoch")?;
@@ -145,17 +145,17 @@ fn fail_over(options: &Options, sidecars: &mut [Sidecar], leader: usize) -> Resu
             while let Ok(seen) = status(address, &format!("/wait?epoch={known}&timeout=20")) {
                 known = seen["epoch"].as_u64().unwrap_or(known);
                 if known > epoch && seen["isLeader"] == true {
-                    // Nobody listens any more once another one was quicker.
+                    // The receiver is gone if the other thread was faster.
                     let _ = tell.send(Instant::now());
                 }
-                // While a winner waits for its answer, it names nobody.
+                // Keep polling on an empty name: a winner names no leader until its write is confirmed.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }
             }
         });
     }
-    // Both ask by now.
+    // Give both threads time to start their long poll.
     std::thread::sleep(PACE * 5);
     let old = sidecars.get_mut(leader).context("the leader")?;
     let start = Instant::now();

@@ -1,34 +1,33 @@
 //! The rules for users' lines of `pg_hba.conf`.
 //!
-//! Decides whether a text is one line of a kind that users may write: admission, the operator and the agent's rendering
-//! take it from here. Must never let a line become two, read another file, or open the Unix socket, which is the agent's.
-//! Whether PostgreSQL likes the rest, `pg_hba_file_rules` says. Decides too what such a line means for the superuser
-//! ([`with_password`]), and which of its options take their value from a Secret ([`references`]). Proved by `tests` and by
-//! `tests/servers/gate.rs` of the crate `postgres`.
+//! Admission, the operator and the agent all validate lines with this module. A line must never become two lines, read
+//! another file, or open the Unix socket, which is reserved for the agent. `pg_hba_file_rules` shows whether PostgreSQL
+//! accepts the rest. [`with_password`] protects the superuser from a permissive line, and [`references`] finds options
+//! whose value is in a Secret. Tested by `tests/servers/gate.rs` of the crate `postgres`, too.
 
 mod secret;
 
 pub use secret::{Reference, clear_text, references, resolve};
 
-/// What a line may begin with ("The `pg_hba.conf` File" in PostgreSQL's documentation), but for `local`.
+/// The connection types that a line may begin with: all that PostgreSQL knows, except `local`.
 pub const KINDS: [&str; 5] = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 
-/// Why a line is refused, as one says it to whoever wrote it.
+/// Why a line is refused. `Display` gives the message for the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// A line break, NUL or another control character but the tab.
+    /// The line has a line break, NUL or another control character except tab.
     Control,
     /// A backslash at the end continues on the next line.
     Continued,
-    /// `@name` reads another file of the server's.
+    /// `@name` would read another file on the server.
     File,
     /// A line for the Unix socket.
     Local,
-    /// Begins with something else; includes `include` and comments.
+    /// The line does not begin with one of [`KINDS`]. This covers `include` and comments.
     Kind,
     /// Type, database, user, address and method are needed.
     TooShort,
-    /// A value from a Secret in another option, or among other text.
+    /// A reference to a Secret is in an unsupported option, or is not the option's entire value.
     Reference,
     /// Keys of the Secret that are too long for the name of a file.
     LongKey,
@@ -58,7 +57,7 @@ impl std::fmt::Display for Refused {
 /// Checks one line.
 ///
 /// # Errors
-/// What a user must change.
+/// If users may not write this line.
 pub fn check(line: &str) -> Result<(), Refused> {
     if line.chars().any(|c| c.is_control() && c != '\t') {
         return Err(Refused::Control);
@@ -78,11 +77,11 @@ pub fn check(line: &str) -> Result<(), Refused> {
     }
 }
 
-/// Methods that let the superuser in by nothing but its own password or a certificate of the cluster's authority, or not at all.
+/// Methods that reject the superuser, or require its own password or a certificate of the cluster's authority.
 const STRICT: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
-/// The line that must stand before this one, so that it lets the role `superuser` in by its password alone, from the same
-/// addresses. `None` when this line is no less strict by itself, or is not about that role.
+/// Returns a line to put before this one, so that `superuser` needs its password when it connects from the same
+/// addresses. `None` if this line is strict enough already, or cannot match that role.
 pub fn with_password(line: &str, superuser: &str) -> Option<String> {
     let Parts { whom, method, options } = parts(line)?;
     if !whom.get(ROLES)?.iter().any(|role| role.may_mean(superuser)) {
@@ -105,7 +104,6 @@ pub fn with_password(line: &str, superuser: &str) -> Option<String> {
 /// A field is a list of words with commas between them.
 type Field<'a> = Vec<Word<'a>>;
 
-/// A line, taken apart.
 struct Parts<'a> {
     /// Type, database, roles and address, with its mask if that is a field of its own.
     whom: Vec<Field<'a>>,
@@ -113,7 +111,7 @@ struct Parts<'a> {
     options: Vec<Field<'a>>,
 }
 
-/// The place of the roles in a line.
+/// The index of the field with the roles.
 const ROLES: usize = 2;
 
 fn parts(line: &str) -> Option<Parts<'_>> {
@@ -127,7 +125,7 @@ fn parts(line: &str) -> Option<Parts<'_>> {
     Some(Parts { method: whom.pop()?, whom, options })
 }
 
-/// A field as it is written.
+/// The original text of a field.
 fn written(field: &Field<'_>) -> String {
     field.iter().map(|word| word.raw).collect::<Vec<_>>().join(",")
 }
@@ -135,16 +133,16 @@ fn written(field: &Field<'_>) -> String {
 /// A word as PostgreSQL reads it.
 #[derive(Debug, Default)]
 struct Word<'a> {
-    /// As it is written.
+    /// The original text, with quotes.
     raw: &'a str,
-    /// Without its quotes.
+    /// The text without quotes.
     text: String,
-    /// Whether it begins with a quote: then it is no keyword and no group.
+    /// Whether the word begins with a quote, in which case it is neither a keyword nor a group.
     quoted: bool,
 }
 
 impl Word<'_> {
-    /// Whether a connection of this role may match. Who is in a group, and what a pattern matches, only the server knows.
+    /// Whether this word may match the role. True for any group or pattern, since only the server can resolve them.
     fn may_mean(&self, role: &str) -> bool {
         self.text == role
             || self.text.starts_with('/')
@@ -190,7 +188,7 @@ fn next_word<'a>(rest: &mut &'a str) -> Option<(Word<'a>, bool)> {
             (end, next) = (at, if c == '#' { line.len() } else { at + usize::from(goes_on) });
             break;
         }
-        // Two quotes within quotes are one.
+        // Inside quotes, a doubled quote stands for one quote character.
         if c != '"' || after_quote {
             word.text.push(c);
         }

@@ -1,19 +1,19 @@
-//! The one table of parameters that users do not set, and of those with a floor; the major versions that members run; and
-//! the rule for lines of [`hba`].
+//! The parameters that users must not set or that have a minimum, the supported major versions, and the rules for
+//! users' lines of `pg_hba.conf` ([`hba`]).
 //!
-//! Decides what the protocol owns (`docs/protocol.md` §2 "Settings"): what durability, the election, access or our reading of
-//! logs rests on. The API's admission rules and the agent's rendering both take it from here, so that what one accepts the
-//! other never refuses. It has no dependency, since neither of its users may know the other. Proved by `tests`.
+//! The operator owns the parameters on which durability, elections, access and log parsing rely (`docs/protocol.md` §2
+//! "Settings"). The admission rules and the agent share these tables, so that they accept the same input. This is a
+//! separate crate without dependencies because neither of the two may depend on the other.
 
 pub mod hba;
 
-/// The oldest major version of PostgreSQL that members run. The programs of 14 lack options that the agent needs, such as
-/// `initdb --locale-provider`.
+/// The oldest major version of PostgreSQL that members run. The programs of 14 lack options that the agent needs, such
+/// as `initdb --locale-provider`.
 pub const OLDEST_MAJOR: u16 = 15;
-/// The newest one.
+/// The newest major version of PostgreSQL that members run.
 pub const NEWEST_MAJOR: u16 = 19;
 
-/// Parameters that the operator owns, whatever their value. Lower case, sorted; the API server compares with these.
+/// Parameters that users must not set to any value, in lower case and sorted. The admission rules use this list.
 pub const OWNED: &[&str] = &[
     "allow_alter_system",
     "allow_in_place_tablespaces",
@@ -104,11 +104,11 @@ pub const OWNED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// Every parameter whose name starts so is owned as well. Only code compares with these: a rule on the API server would
-/// have to pass over all keys (K23).
+/// The operator also owns every parameter with one of these prefixes. The API server does not check them, because its
+/// rule would have to iterate over all keys (K23).
 ///
-/// Two came with 19: `hosts_file` names certificates by host, and `wal_sender_shutdown_timeout` would let a clean stop end
-/// before the standbys have the whole log (P23).
+/// Two prefixes are for PostgreSQL 19: `hosts_file` selects certificates by host, and `wal_sender_shutdown_timeout`
+/// would let a clean stop end before the standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",
@@ -122,10 +122,10 @@ pub const OWNED_PREFIXES: &[&str] = &[
     "wal_sender_",
 ];
 
-/// Parameters that users may set, but not below this: replication needs them from birth.
+/// Parameters that users may set, with the minimum that replication needs from the first start.
 pub const MINIMUMS: &[(&str, u64)] = &[("max_replication_slots", 20), ("max_wal_senders", 20)];
 
-/// Whether the operator owns a parameter. Names are the same in upper and lower case, as in PostgreSQL.
+/// Whether the operator owns a parameter. Names are case-insensitive, as in PostgreSQL.
 #[must_use]
 pub fn is_owned(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
@@ -133,7 +133,7 @@ pub fn is_owned(name: &str) -> bool {
         || OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The least value of a parameter, when the value is below it or is no whole number.
+/// Returns the parameter's minimum if it has one and `value` is lower or is not an integer.
 #[must_use]
 pub fn too_low(name: &str, value: &str) -> Option<u64> {
     let name = name.to_ascii_lowercase();

@@ -11,7 +11,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// The time from which on the certificate is renewed, after two thirds of its life.
+    /// The time at which renewal is due: after two thirds of the certificate's life.
     pub fn renew_from(&self) -> Timestamp {
         let life = self.not_after.duration_since(self.not_before);
         self.not_before.saturating_add(life / 3 * 2).unwrap_or(self.not_after)

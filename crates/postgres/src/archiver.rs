@@ -50,8 +50,8 @@ pub async fn suspend(
     held.protocol.archive = Archive::Held;
     held.write_protocol(layout).await?;
     reload(layout, session, bound).await?;
-    // The archiver reads the configuration some time after the postmaster (P13), and may start the command once more
-    // until then. That no command runs therefore proves nothing; the archiver must also wait for work.
+    // The archiver reloads later than the postmaster and may start the command again until then. So wait until no
+    // command runs and the archiver is idle, too (P13).
     loop {
         let archivers = find_archivers(session).await?;
         let mut running = 0;
@@ -95,7 +95,7 @@ pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
         }
         std::io::Result::Ok(files)
     };
-    // Of two segments that are finished during one listing, it may show only the later one. A second listing is
+    // If two segments are finished during a listing, the listing may show only the later one. A second listing is
     // complete up to the last file of the first.
     let Some(newest) = list()?.pop_last() else { return Ok(BTreeSet::new()) };
     Ok(list()?.into_iter().filter(|file| *file <= newest).collect())

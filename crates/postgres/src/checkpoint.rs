@@ -23,7 +23,7 @@ pub enum CheckpointError {
     Stalled(#[from] Stalled),
 }
 
-/// Writes a checkpoint. Fails if it stalls by `sample`; the checkpoint may complete all the same.
+/// Writes a checkpoint. Fails if `sample` shows no progress; the checkpoint may still complete later.
 pub async fn checkpoint(layout: &Layout, sample: impl FnMut() -> Sample) -> Result<(), CheckpointError> {
     let options = SessionOptions { statement_timeout: Duration::ZERO, ..SessionOptions::default() };
     let session = Session::open_with(layout, CONNECT, options).await?.with_bound(Duration::MAX);

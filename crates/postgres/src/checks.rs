@@ -1,9 +1,8 @@
-//! SQL of users that must hold in a restored database.
+//! Runs users' SQL checks, which must return true in a restored database.
 //!
-//! Decides as whom it runs and what counts as an answer. It logs in as an ordinary role, because SQL in a session of the
-//! superuser's can always make itself superuser again. `pg_hba.conf` has a line for that login only behind the closed gate
-//! (`Hba::checked`). Must never run more than one statement of a text, nor outside of a read-only transaction. Proved by
-//! `tests/servers/checks.rs`.
+//! Checks log in as an ordinary role, because SQL in a superuser's session can always regain superuser rights.
+//! `pg_hba.conf` allows that login only while the gate is closed (`Hba::checked`). Each check must be a single
+//! statement and runs in a read-only transaction. Tested by `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
@@ -15,19 +14,17 @@ use crate::layout::Layout;
 use crate::session::{APPLICATION_NAME, ConnectError, classify};
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 
-/// The role and the database may have limits that are meant for the application. Everything else is as it finds it, the
-/// `search_path` above all.
+/// Disables timeouts of the role or database, which are meant for the application. All other settings stay as the
+/// application sees them, in particular `search_path`.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0";
 
 /// Why a check does not hold, or could not be run.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// No session.
     #[error("no session as {role:?}")]
     Connect {
-        /// The role.
+        /// The role that the checks run as.
         role: String,
-        /// Why.
         source: ConnectError,
     },
     /// The role could do anything to the server.
@@ -41,7 +38,6 @@ pub enum CheckError {
     /// The answer is not one row that begins with true.
     #[error("it returns {0}, not one row whose first column is true")]
     NotTrue(&'static str),
-    /// It does nothing any more.
     #[error(transparent)]
     Stalled(#[from] Stalled),
 }
@@ -84,9 +80,9 @@ impl CheckSession {
         role: &str,
         bound: Duration,
     ) -> Result<(Self, bool), ConnectError> {
-        // The names have their schema, because the role's `search_path` may have others of that name.
+        // Names are schema-qualified, because objects in the role's `search_path` could shadow them.
         const WHO: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.current_setting('is_superuser')";
-        // PostgreSQL 15 and 16 do not know it, and would refuse the session for it.
+        // PostgreSQL 15 and 16 lack `transaction_timeout` and would refuse a connection with it in `OPTIONS`.
         const LIFT: &str = "SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
                              WHERE name OPERATOR(pg_catalog.=) 'transaction_timeout'";
         let mut config = Config::new();
@@ -112,23 +108,23 @@ impl CheckSession {
         Ok((session, is_superuser != "off"))
     }
 
-    /// The server's process, whose work shows whether a check moves ([`crate::process_work::ProcessWork::of_session`]).
+    /// The backend's process id, to measure a check's progress ([`crate::process_work::ProcessWork::of_session`]).
     pub fn process(&self) -> i32 {
         self.process
     }
 
-    /// Runs one statement, for as long as `sample` moves.
+    /// Runs one statement, for as long as `sample` shows progress.
     ///
     /// # Errors
-    /// It does not hold, or PostgreSQL refuses it.
+    /// If the statement does not return true, stalls, or is refused by PostgreSQL.
     pub async fn check(&mut self, sql: &str, sample: impl FnMut() -> Sample) -> Result<(), CheckError> {
         run_unless_stalled(self.run(sql), sample).await?
     }
 
     async fn run(&mut self, sql: &str) -> Result<(), CheckError> {
-        // Dropped with an error, it is rolled back.
+        // An early return drops the transaction, which rolls it back.
         let transaction = self.client.build_transaction().read_only(true).start().await?;
-        // The server prepares one statement only, and nothing runs before its columns are known.
+        // Preparing rejects multiple statements and gives the column types before anything runs.
         let statement = transaction.prepare(sql).await?;
         if !statement.params().is_empty() {
             return Err(CheckError::Refused("a check has no parameters such as $1".to_owned()));
@@ -137,7 +133,7 @@ impl CheckSession {
             return Err(CheckError::NotTrue("no boolean"));
         }
         let answer = transaction.bind(&statement, &[]).await?;
-        // A second row is one too many, however many there are.
+        // Two rows are enough to detect that there is more than one.
         let rows = transaction.query_portal(&answer, 2).await?;
         let holds = match &rows[..] {
             [row] => row.try_get::<_, Option<bool>>(0)?,
@@ -154,7 +150,7 @@ impl CheckSession {
 }
 
 impl From<tokio_postgres::Error> for CheckError {
-    /// Takes what PostgreSQL says, when it says anything.
+    /// Prefers PostgreSQL's own message if there is one.
     fn from(error: tokio_postgres::Error) -> Self {
         let said = error.as_db_error().map(|said| said.message().to_owned());
         Self::Refused(said.unwrap_or_else(|| error.to_string()))

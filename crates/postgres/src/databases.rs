@@ -107,7 +107,7 @@ pub enum DatabasesError {
          spec.extensions, and add it again once its cause is gone, such as too little memory"
     )]
     Ends(String),
-    /// The scripts of extensions would find what somebody else has put there.
+    /// Another role owns the schema and could plant objects there that an extension's script would use.
     #[error(
         "the schema {schema:?} belongs to the role {owner:?}, who could harm an extension there; name another schema for the \
          extension"
@@ -163,7 +163,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
                 return Err(DatabasesError::Privileged(role.name.clone()));
             }
             let chosen = role.password.as_ref().is_some_and(|password| !password.generated);
-            // Clients may use the present password, unless a resource set it that no longer exists.
+            // Keep the present password, since clients may use it, unless it was set for an earlier resource.
             let free = there.password.as_ref().is_none_or(|stored| registry.set_password(there.oid, stored));
             (there.login != role.login, chosen || free)
         }
@@ -221,7 +221,7 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let mine = registry.of(uid, kind, &database.name).cloned();
     let grants = mine.as_ref().map(|mine| mine.grants.clone()).unwrap_or_default();
-    // The grants concern tables of the former owner and have yet to be revoked.
+    // Remember the owner for whose tables rights were granted, so that they can be revoked after a change of owner.
     let given_for = mine.as_ref().filter(|mine| !mine.grants.is_empty()).and_then(|mine| mine.owner.clone());
     let begun = mine.as_ref().map(|mine| mine.begun.clone()).unwrap_or_default();
     let entry = |oid| Entry {

@@ -21,7 +21,7 @@ pub(crate) use copy::bytes_below;
 /// The file that lists the content of a kept directory.
 pub const MANIFEST: &str = "manifest.json";
 
-/// The default limit of everything that is kept: 64 segments of 16 MiB.
+/// The default limit for the total size of all copies: 64 segments of 16 MiB.
 pub const LIMIT: u64 = 1 << 30;
 
 /// A file in `pg_wal`.
@@ -40,7 +40,7 @@ pub struct Manifest {
     pub files: Vec<LogFile>,
     /// Diverged files that exceeded the limit. If there are any, this copy is incomplete.
     pub left_out: Vec<LogFile>,
-    /// The limit of everything that is kept, in bytes, at the time of the copy.
+    /// The limit for the total size of all copies, in bytes, when this one was made.
     pub limit: u64,
     /// The Unix time of the copy, in seconds.
     pub kept_at: u64,
@@ -80,9 +80,9 @@ pub struct KeptDirectory {
 
 /// Copies the diverged WAL of a stopped server. Call it before every rewind. `None` if no WAL has diverged.
 ///
-/// `fork` is the last position that the leader's history shares with this WAL. If it is unknown, the newest segments are
-/// copied. `limit` is that of everything that is kept on this volume, in bytes; a copy also takes at most half of the
-/// free space. The same content is not copied twice.
+/// `fork` is the last position that the leader's history shares with this WAL. If it is unknown, the newest segments
+/// are copied. `limit` caps the total bytes of all copies on this volume; a copy also takes at most half of the free
+/// space. The same content is not copied twice.
 pub async fn keep_aside(
     layout: &Layout,
     segment: SegmentSize,

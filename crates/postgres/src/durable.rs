@@ -188,7 +188,7 @@ mod tests {
             }
         }));
         tokio::task::spawn_blocking(move || begins.recv().unwrap()).await.unwrap();
-        // It is in the middle of its write; a second one waits and is dropped before its turn.
+        // Cancel the first task during its write, and a second one while it waits for its turn.
         first.abort();
         let waiting = path.clone();
         let second = tokio::spawn(async move {

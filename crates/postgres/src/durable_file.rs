@@ -25,7 +25,6 @@ pub enum DurableFileError {
     #[error("{} has invalid content", path.display())]
     Damaged {
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         source: serde_json::Error,
     },

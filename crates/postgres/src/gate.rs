@@ -80,8 +80,8 @@ async fn shut(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// Ends no session: [`close`] has left no client, and the closed file refuses new ones until the reload. To wait for a
-/// moment without any could take for ever, because clients reconnect all the time.
+/// Ends no session: [`close`] has left no client, and the old file refuses new ones until the reload. Waiting for a
+/// moment without connections could take for ever, because clients reconnect all the time.
 pub async fn open(
     layout: &Layout,
     session: &Session,
@@ -111,9 +111,9 @@ pub async fn admit_members(
 
 const WHAT: &str = "end client sessions";
 
-/// Lists the sessions that are logged in, and ends those of clients, except the agent's own. Walsenders of members
-/// stay: they are not connected to a database. One that is serves logical replication, and can also run any statement.
-/// From version 18 on, sessions that still authenticate are listed, too, with the state `starting`.
+/// Lists the sessions that are logged in, and ends those of clients, except the agent's own. Physical walsenders stay.
+/// Logical ones, which are connected to a database, count as clients because they can run any statement. Skips the
+/// state `starting`, in which version 18 and later list sessions that are still authenticating.
 ///
 /// This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much longer to
 /// plan.
@@ -125,13 +125,13 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
                  THEN pg_terminate_backend(pid) END
   FROM pg_stat_get_activity(NULL) WHERE state IS DISTINCT FROM 'starting'";
 
-/// Ends all client sessions after the reload. A backend uses the `pg_hba.conf` that the postmaster had when it forked
-/// the backend. So of those that still authenticate, only the ones in the first list can have the old file. Later ones
-/// are refused, and there may always be some.
+/// Ends all client sessions after the reload. A backend uses the `pg_hba.conf` from the time of its fork, so only
+/// processes in the first listing can authenticate with the old file. Later ones are ignored: the new file refuses
+/// them, and they may never stop coming.
 ///
-/// A process still authenticates if it has a socket and PostgreSQL does not list it as logged in. One without a socket
-/// is a worker of a library that needs no database. Process titles are less reliable, because users can switch their
-/// updates off.
+/// A process is still authenticating if it has a socket and PostgreSQL does not list it as logged in. An unlisted
+/// process without a socket is a background worker without a database. Process titles are less reliable, because users
+/// can switch their updates off.
 async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
     let mut early: Option<BTreeSet<i32>> = None;
     loop {

@@ -63,7 +63,6 @@ impl Layout {
         self.volume.join("diverged")
     }
 
-    /// `pg_wal`.
     pub fn wal(&self) -> PathBuf {
         self.data().join("pg_wal")
     }
@@ -83,7 +82,6 @@ impl Layout {
         self.state_directory().join("rewinding.json")
     }
 
-    /// `standby.signal` in the data directory.
     pub fn standby_signal(&self) -> PathBuf {
         self.data().join("standby.signal")
     }

@@ -37,7 +37,7 @@ pub struct LoweredDurability {
     pub role: Option<String>,
     /// `None` if the setting applies to every database.
     pub database: Option<String>,
-    /// The subscription in that database whose worker has the setting, if it is one.
+    /// The subscription in that database, if the setting belongs to one.
     pub subscription: Option<String>,
     /// The value of `synchronous_commit`, such as `off`, `local` or `remote_write`.
     pub value: String,
@@ -108,7 +108,7 @@ pub enum ValidationExtent {
 }
 
 impl ValidationExtent {
-    /// The parameter whose value PostgreSQL prints. It knows the second one only after it has loaded the libraries.
+    /// The parameter for `postgres -C`. PostgreSQL has to load the libraries to compute `shared_memory_size`.
     fn question(self) -> &'static str {
         match self {
             Self::File => "max_connections",

@@ -19,7 +19,7 @@ use crate::settings::SUPERUSER;
 /// The marker roles of the superuser's and of the application's Secret.
 pub(crate) const MARKER_ROLES: [&str; 2] = ["matriarch_superuser_secret", "matriarch_app_secret"];
 
-/// Random bytes of a salt, behind the system identifier.
+/// The number of random bytes in a salt, which follow the system identifier.
 const RANDOM: usize = 8;
 
 /// An account whose password comes from a Secret.
@@ -50,15 +50,13 @@ impl<'a> Account<'a> {
 /// Why a login with the Secret's password fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Difference {
-    /// There is no such role.
     NoRole,
-    /// The role has no password.
     NoPassword,
     /// The role has another password.
     Changed,
-    /// The password is stored as an MD5 hash, which does not answer SCRAM.
+    /// The password is stored as an MD5 hash, which SCRAM cannot use.
     Md5,
-    /// The password is the right one, and `VALID UNTIL` is over.
+    /// The password is correct, but `VALID UNTIL` has passed.
     Expired,
 }
 
@@ -146,7 +144,7 @@ impl StoredPassword {
         tokio::task::spawn_blocking(move || stored.accepts(&password)).await.ok().flatten()
     }
 
-    /// Clusters of former versions have no marker. Their role's password may have been changed by SQL, so it stays.
+    /// Without a marker, an existing password may have been set by SQL, so it stays.
     async fn is_to_be_set(&self, password: &str) -> bool {
         let may_be_changed_by_sql = self.applied.is_none() && self.password.is_some();
         self.role_exists && !may_be_changed_by_sql && self.accepts(password).await != Some(true)

@@ -19,7 +19,7 @@ pub struct Promoted {
     /// A position at or after the end of the timeline's first record. The gate opens when a quorum has flushed it
     /// (I13).
     pub first_record: Lsn,
-    /// The next transaction id. No visible transaction of an earlier term has it or a higher one (§4 step 8).
+    /// The next transaction id. All visible transactions of earlier terms have lower ids (§4 step 8).
     pub fence_xid: u64,
 }
 
@@ -61,8 +61,8 @@ pub async fn request_promotion(session: &Session) -> Result<(), PromoteError> {
     Ok(())
 }
 
-/// Waits after [`request_promotion`] until the server is a primary on the timeline `expected`. Fails if recovery stalls
-/// by `sample`.
+/// Waits after [`request_promotion`] until the server is a primary on the timeline `expected`. Fails if `sample` shows
+/// that recovery has stalled.
 pub async fn wait_until_promoted(
     session: &Session,
     expected: Timeline,
@@ -108,7 +108,6 @@ pub async fn has_replayed(session: &Session, end: Lsn) -> Result<bool, SqlError>
     Ok(!in_recovery || lsn_column(WHAT, &row, 0)?.is_some_and(|replayed| replayed >= end))
 }
 
-/// Whether this server is in recovery.
 pub async fn in_recovery(session: &Session) -> Result<bool, SqlError> {
     session.value("read whether the server is in recovery", "SELECT pg_is_in_recovery()", &[]).await
 }
@@ -128,8 +127,8 @@ pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     flush_position(session).await
 }
 
-/// The next transaction id with its epoch. No visible transaction of an earlier term has it or a higher one
-/// (`fenceXid`, §4 step 8).
+/// The next transaction id with its epoch. All visible transactions of earlier terms have lower ids (`fenceXid`, §4
+/// step 8).
 pub async fn fence_xid(session: &Session) -> Result<u64, SqlError> {
     const WHAT: &str = "read the next transaction id";
     let text: String =

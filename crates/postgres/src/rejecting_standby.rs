@@ -26,7 +26,7 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
-    // Recovery has reached the first position, or begins at the second. Both are between two records.
+    // Recovery begins at `redo` and has already reached the minimum recovery end. Both are record boundaries.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
     end_after(reader, from, bound).await.map(Some)

@@ -52,8 +52,8 @@ SELECT name, format('%s line %s: %s: %s', regexp_replace(sourcefile, '.*/', ''),
 SELECT format('pg_hba.conf line %s: %s', line_number, error) FROM pg_hba_file_rules WHERE error IS NOT NULL
 UNION ALL
 SELECT format('pg_ident.conf line %s: %s', line_number, error) FROM pg_ident_file_mappings WHERE error IS NOT NULL";
-    // Invalid values and those that wait for a restart have the same error text. Only this query sets
-    // `pending_restart`, by which they are told apart, so it comes first.
+    // Invalid values and those that need a restart have the same error text; `pending_restart` distinguishes them. Run
+    // this query first, because it sets that flag.
     let settings = session.rows(WHAT, SETTINGS, &[]).await?;
     let (waiting, access) =
         tokio::try_join!(crate::parameters::pending_restart(session), session.rows(WHAT, ACCESS, &[]))?;

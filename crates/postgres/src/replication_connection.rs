@@ -66,8 +66,8 @@ impl ReplicationConnection {
         &mut self,
         bound: Duration,
     ) -> Result<SystemIdentity, ReplicationConnectionError> {
-        // Taken out meanwhile: if this future is dropped, the connection closes, and a late answer cannot be mistaken
-        // for the next one.
+        // Take the connection out of `self`: if this future is dropped, the connection closes, and a late answer cannot
+        // be mistaken for the next one.
         let kept = self.connection.take();
         let asked = async {
             if let Some(mut connection) = kept

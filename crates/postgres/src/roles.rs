@@ -109,8 +109,8 @@ pub async fn drop_member_role(session: &Session, member: Incarnation) -> Result<
     Ok(())
 }
 
-/// Drops the roles `m_…` of all other members. A role that streams now, or that owns objects, stays and is reported as
-/// in use.
+/// Drops the roles `m_…` of members not in `members`. A role that streams now, or that owns objects, stays and is
+/// reported as in use.
 ///
 /// Call it on the primary with the same members as [`crate::replication::slots::drop_slots_except`], because a member
 /// cannot stream or clone without its role.

@@ -64,7 +64,6 @@ pub(crate) fn check_key(key: &str) -> Result<(), SettingError> {
 pub enum SettingsError {
     #[error("cannot render the settings")]
     Render(#[from] SettingError),
-    /// The standby names are unknown.
     #[error("cannot render the standby names")]
     Names(#[from] UnknownNames),
     #[error("cannot write the settings")]
@@ -103,7 +102,7 @@ impl Settings {
         write_files(layout, files, durable::replace_if_changed).await
     }
 
-    /// Writes only `pg_hba.conf` and `pg_ident.conf`. Does not flush them, as [`Settings::write_protocol`].
+    /// Writes only `pg_hba.conf` and `pg_ident.conf`. Like [`Settings::write_protocol`], it does not flush.
     pub async fn write_hba(&self, layout: &Layout) -> Result<bool, SettingsError> {
         write_files(
             layout,

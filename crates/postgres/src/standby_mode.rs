@@ -26,7 +26,7 @@ pub enum FollowError {
     Resume(#[from] SqlError),
 }
 
-/// Makes the next start one as a standby, durably. Call this before every start, unless the member may lead.
+/// Durably marks the data directory to start as a standby. Call this before every start, unless the member may lead.
 pub async fn prepare_standby_start(layout: &Layout) -> Result<(), DurableError> {
     let (path, data) = (layout.standby_signal(), layout.data());
     durable::run_file_work_in_order(&path.clone(), move || {
@@ -39,7 +39,7 @@ pub async fn prepare_standby_start(layout: &Layout) -> Result<(), DurableError> 
     .await
 }
 
-/// Makes the next start one as a primary, durably, by removing all signal files.
+/// Durably removes all signal files, so that the server starts as a primary.
 pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> {
     let (path, data) = (layout.standby_signal(), layout.data());
     durable::run_file_work_in_order(&path.clone(), move || {

@@ -22,7 +22,7 @@ pub enum StepKind {
     Api,
 }
 
-/// Is called on the thread that took the step, before that thread continues.
+/// A callback that runs on the thread that took the step, before that thread continues.
 pub type Watcher = fn(StepKind, &str);
 
 static WATCHER: OnceLock<Watcher> = OnceLock::new();

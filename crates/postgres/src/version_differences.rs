@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn the_page_of_facts_names_every_test_and_no_other() {
-        // In the package's directory, where cargo runs tests.
+        // Cargo runs tests in the package's directory.
         let page = std::fs::read_to_string("../../docs/protocol-facts.md").unwrap();
         let sources = sources(Path::new("tests/servers"));
         let tests = sources.iter().flat_map(|path| numbered(&std::fs::read_to_string(path).unwrap()));

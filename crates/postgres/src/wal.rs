@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn p23_a_record_ends_behind_page_headers_and_padding() {
-        // Fits: only padding.
+        // The record fits into its page, so only padding is added.
         assert_eq!(size().record_end(Lsn(0x0100_0028), 114), Lsn(0x0100_00A0));
         // Ends exactly with its page: the end is the next page's first byte, header not included.
         assert_eq!(size().record_end(Lsn(PAGE - 64), 64), Lsn(PAGE));

@@ -57,7 +57,7 @@ mod tests {
         let at = |number: u64| Lsn(number << 20);
         std::fs::create_dir_all(layout.wal()).unwrap();
         assert_eq!(find_first_position(&layout, segment, at(1)).await.unwrap(), None);
-        // 3 was removed; 4 and 5 are of the timeline before; 9 waits for its use.
+        // Segment 3 was removed, 4 and 5 are on the previous timeline, and 9 is not used yet.
         for (timeline, number) in [(1, 2), (1, 4), (1, 5), (2, 6), (2, 7), (2, 9)] {
             let name = segment.file_name(Timeline(timeline), at(number));
             std::fs::write(layout.wal().join(name), "").unwrap();

@@ -1,4 +1,4 @@
-//! What released versions keep on a member's volume is found in its place and read without a loss.
+//! Files that released versions wrote to a member's volume are still found and read without loss.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

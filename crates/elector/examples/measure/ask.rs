@@ -1,4 +1,4 @@
-//! One connection to a sidecar, and what is told of many measured times.
+//! An HTTP connection to a sidecar, and percentiles of measured times.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// No answer takes longer, unless it was asked to.
+/// The read timeout. Long polls must ask for a shorter one.
 const BOUND: Duration = Duration::from_secs(30);
 
-/// A connection that is kept.
+/// A keep-alive connection.
 pub(crate) struct Connection(BufReader<TcpStream>);
 
 impl Connection {
-    /// Opens one.
     pub(crate) fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true).context("set TCP_NODELAY")?;
@@ -21,7 +20,7 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// One request: the answer's code and body.
+    /// Sends a request and returns the status code and the body.
     pub(crate) fn ask(&mut self, method: &str, path: &str) -> Result<(u16, Vec<u8>)> {
         let text = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
         self.0.get_mut().write_all(text.as_bytes()).context("ask")?;

@@ -20,16 +20,16 @@ struct Arguments {
     /// Shows one seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// With --seed: this rule switched off.
+    /// With --seed: the mutation to apply.
     #[arg(long)]
     mutation: Option<String>,
     /// With --seed: only answers get lost (E4).
     #[arg(long)]
     gentle: bool,
-    /// Switches each rule off in turn and says what catches it.
+    /// Switches each rule off in turn and prints the invariant that detects it.
     #[arg(long)]
     mutations: bool,
-    /// How long it takes to the next leader, over this many seeds.
+    /// Measures the time until the next leader, once for each seed.
     #[arg(long)]
     fail_over: bool,
 }

@@ -3,8 +3,8 @@
 //!
 //! Each seed is one world. These invariants are checked after every event:
 //!
-//! - **E1** At no time may two candidates act, as long as boot-time clocks run within 10 % of the true rate. Wall clocks may
-//!   step by any amount.
+//! - **E1** At no time may two candidates act, as long as boot-time clocks run within 10 % of the true rate. Wall
+//!   clocks may step by any amount.
 //! - **E2** Each term has an epoch that is higher than that of every earlier term, even after the Lease was deleted.
 //! - **E3** Some time after the faults have ended, there is a leader, and it stays.
 //! - **E4** While every request arrives and only answers get lost, no term ends.

@@ -12,7 +12,7 @@ pub struct Outcome {
     pub violation: Option<String>,
     /// Events handled.
     pub events: u64,
-    /// Terms.
+    /// The number of terms.
     pub terms: u64,
     /// All events, if they were requested.
     pub trace: Vec<String>,

@@ -25,9 +25,9 @@ pub enum WorldKind {
     Calm,
 }
 
-/// The time with faults.
+/// The duration of the phase with faults.
 pub const FAULTS: u64 = 120 * SECOND;
-/// The time after that until the world must be at rest (E3).
+/// The duration of the phase after the faults. At its end the world must be at rest (E3).
 pub const RECOVERY: u64 = 75 * SECOND;
 /// The wall time at the beginning.
 const WALL: u64 = 1_700_000_000 * SECOND;
@@ -250,7 +250,7 @@ impl World {
                     std::mem::take(&mut node.deferred)
                 });
                 let mut held = held.unwrap_or_default();
-                // A process that continues may first handle a timer or first read its messages.
+                // A resumed process may handle its timers and its messages in either order.
                 if self.dice.permille(500) {
                     held.reverse();
                 }

@@ -46,7 +46,7 @@ pub struct ElectionStatus {
     pub problem: Option<String>,
 }
 
-/// The status that the candidate `me` reports at `now`. The longer one of its own TTL and that in the Lease counts.
+/// The status that the candidate `me` reports at `now`. Uses the longer of `ttl` and the TTL in the Lease.
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);

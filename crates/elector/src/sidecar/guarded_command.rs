@@ -75,7 +75,7 @@ impl GuardedCommand {
     }
 }
 
-/// The time before the deadline at which everything must have ended.
+/// How long before the deadline a command must have ended.
 pub fn deadline_margin(ttl: Duration) -> Duration {
     (ttl / 50).clamp(Duration::from_millis(20), Duration::from_millis(200))
 }
@@ -118,7 +118,7 @@ pub async fn run_while(
         }
         match lead.must_end_by() {
             Some(until) => running.send(WatchdogMessage::Until(earlier(until, margin))).await,
-            // Another one leads already, or the deadline passed: the watchdog knows that by its own clock.
+            // Another candidate leads already, or the deadline has passed: kill the command now.
             None => running.send(WatchdogMessage::End(boottime())).await,
         }
         if !lead.holds() && !ended {

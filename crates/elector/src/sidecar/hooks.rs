@@ -1,7 +1,7 @@
 //! Runs the user's commands when this pod begins to lead and when it begins to follow.
 //!
-//! Two commands never run at the same time: one has ended, with all its children, before the next one starts and before the
-//! Lease is released.
+//! Two commands never run at the same time: one has ended, with all its children, before the next one starts and before
+//! the Lease is released.
 
 use std::time::Duration;
 

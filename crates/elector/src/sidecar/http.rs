@@ -60,12 +60,12 @@ impl StatusReporter {
         Self(Arc::new(Inner { handle, view, me, ttl, metrics, remote_step_down }))
     }
 
-    /// What is status now.
+    /// The current status.
     pub fn status(&self) -> ElectionStatus {
         status_of(&self.0.view.borrow(), &self.0.me, self.0.ttl, boottime())
     }
 
-    /// Until what is status differs in what matters from `before`.
+    /// Waits until [`ElectionStatus::leader_state`] differs from that of `before`, and returns the new status.
     pub async fn wait_for_change(&self, before: &ElectionStatus) -> ElectionStatus {
         let mut view = self.0.view.clone();
         view.mark_changed();

@@ -1,4 +1,4 @@
-//! Makes a Service without a selector lead to this pod while it is the leader.
+//! Points a Service without a selector at this pod while the pod is the leader.
 //!
 //! Each write replaces exactly the version of the slice whose epoch was compared, so that an older leader never
 //! overwrites a newer one (S5). The endpoints are removed before the Lease is released.

@@ -201,7 +201,7 @@ fn kill_descendants(mut child: Option<&mut Child>) {
             if process.ended && process.parent == own_pid() {
                 let ours = child.as_ref().is_some_and(|child| i64::from(child.id()) == i64::from(pid));
                 if !ours && let Some(pid) = Pid::from_raw(pid) {
-                    // An orphan, of which this process is the parent now.
+                    // Reap an orphan that this process has adopted.
                     let _ = waitpid(Some(pid), WaitOptions::NOHANG);
                 }
             }
@@ -233,7 +233,6 @@ struct Process {
     ended: bool,
 }
 
-/// Lists all descendants of this process.
 fn list_descendants() -> Vec<(i32, Process)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let all: BTreeMap<i32, Process> = entries
@@ -249,7 +248,7 @@ fn list_descendants() -> Vec<(i32, Process)> {
         .collect();
     let descends = |pid: i32| {
         let mut at = pid;
-        // A tree of processes is not deeper than their number, so this loop ends even if a parent has changed.
+        // Limit the steps, because parents that changed during the listing could form a cycle.
         for _ in 0..=all.len() {
             match all.get(&at) {
                 Some(process) if process.parent == own_pid() => return true,
@@ -289,7 +288,7 @@ mod tests {
         }
         let pids: Vec<i32> = list_descendants().into_iter().map(|(pid, _)| pid).collect();
         assert!(pids.contains(&i32::try_from(child.id()).unwrap()));
-        // Other tests of this binary may have children of their own: only these are ended.
+        // Kill only this test's processes, because other tests of this binary may have children, too.
         let parent = i32::try_from(child.id()).unwrap();
         for (pid, process) in list_descendants() {
             if process.parent == parent {

@@ -1,7 +1,6 @@
-//! Candidates over one Lease: hand-over, waiting for it, deletion.
+//! Several candidates on one Lease: a change of leader, waiting for that change, and deletion of the Lease.
 //!
-//! Turned red by: a successor that waits for the TTL, an answer that mixes two terms, a Lease that counts as free when
-//! it is deleted.
+//! Fails if a successor waits for the TTL, if an answer mixes two terms, or if a deleted Lease counts as free.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use crate::sidecar::{Sidecar, ask, events};
 use crate::world::{LONG, World};
 
-/// Nobody's time is ever over while a test takes place.
+/// A TTL that never expires during a test.
 const NEVER: &str = "--ttl=10m";
 
 #[tokio::test]
@@ -68,7 +67,7 @@ async fn every_interface_reports_a_new_leader_at_once() {
     assert_eq!(one.name(), "three");
 }
 
-/// Long polls until another one leads.
+/// Long-polls until a leader of another epoch is named.
 fn next_leader(address: std::net::SocketAddr, epoch: u64) -> Value {
     let mut known = epoch;
     loop {
@@ -115,7 +114,7 @@ async fn a_lease_that_is_deleted_with_its_holder_is_not_free_before_its_holders_
     two.until("follows", |two| two.name() == "one");
     let asked = Instant::now();
     let status = one.status();
-    // A frozen process would go on until then; this one is killed only so that nobody makes the Lease again.
+    // Kill the leader so that it cannot recreate the Lease. If it were only frozen, it could act until its deadline.
     one.kill();
     world.delete::<Lease>("web").await;
     let epoch = two.until_leads();

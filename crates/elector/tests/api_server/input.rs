@@ -1,4 +1,4 @@
-//! Bad input against a real API server: one clear sentence and a non-zero exit, or a retry that says so.
+//! With a real API server, bad input causes a clear message and either a non-zero exit or a retry.
 
 use std::net::TcpListener;
 
@@ -46,7 +46,7 @@ async fn an_unreachable_api_server_is_reported_and_retried() {
     let kubeconfig = world.administrator();
     let text = std::fs::read_to_string(&kubeconfig).unwrap();
     let mut text: serde_json::Value = serde_json::from_str(&text).unwrap();
-    // A port that nobody listens on while this test has it.
+    // Find a port on which nobody listens.
     let kept = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = kept.local_addr().unwrap();
     drop(kept);

@@ -1,10 +1,9 @@
 //! The elector against a real API server (etcd, kube-apiserver, kube-controller-manager; no node): part of the layer
 //! `operator` of the tests.
 //!
-//! Run by `cargo xtask test operator`, which starts the API server and names its kubeconfig in
-//! `MATRIARCH_API_SERVER_KUBECONFIG`; without it every test fails and says so. Each test has a namespace of its own.
-//! Nothing depends on the machine being fast: what must never happen is asserted whenever it is looked at, what must
-//! happen is waited for.
+//! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`; without that variable
+//! every test fails. Each test has its own namespace. No test needs a fast machine: tests wait for expected states and
+//! check for forbidden ones at each poll.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Rights that are missing, and credentials that are no longer good.
+//! Missing permissions and revoked credentials.
 
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
@@ -38,7 +38,7 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
     let world = World::new("revoked").await;
     world.free_lease("web").await;
     world.account("elector", &all_of_it()).await;
-    // What a pod's token is bound to is the pod; a Secret needs no node.
+    // A real token is bound to its pod. Bind this one to a Secret, which needs no node.
     let bound = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bound"}});
     let bound = world.apply(&bound).await;
     let revoked = world.token("elector", Some(&bound)).await;
@@ -62,7 +62,7 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
         });
         sidecar.until("told", |sidecar| sidecar.get("/readyz").body.contains("Unauthorized"));
     }
-    // Replaced in place, as a Secret's or a projected volume is.
+    // Replace the files in place, as the kubelet does for a Secret or projected volume.
     inline(&good);
     std::fs::write(&token, &good).unwrap();
     for sidecar in [&one, &two] {

@@ -1,4 +1,4 @@
-//! A sidecar that runs as a process, and what it answers.
+//! Runs a sidecar as a process and queries it over HTTP.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -11,10 +11,9 @@ use serde_json::Value;
 
 use crate::world::LONG;
 
-/// Between two looks.
+/// The polling interval.
 const PACE: Duration = Duration::from_millis(20);
 
-/// One answer.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) code: u16,
@@ -35,7 +34,7 @@ pub(crate) struct Sidecar {
     pub(crate) address: SocketAddr,
 }
 
-/// The command for a sidecar with this kubeconfig, which knows nothing of a pod.
+/// The command for a sidecar with this kubeconfig and without the environment variables of a pod.
 pub(crate) fn command(kubeconfig: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_matriarch-elector"));
     command.arg("--kubeconfig").arg(kubeconfig).args(arguments).stdin(Stdio::null());
@@ -87,12 +86,12 @@ impl Sidecar {
         self.get("/status").json()
     }
 
-    /// The old answer.
+    /// The leader's name from `/`, the endpoint that is compatible with the older sidecar.
     pub(crate) fn name(&self) -> String {
         self.get("/").json()["name"].as_str().unwrap().to_owned()
     }
 
-    /// Looks until `wanted`.
+    /// Polls until `wanted` returns true.
     pub(crate) fn until(&self, what: &str, wanted: impl Fn(&Self) -> bool) {
         let start = Instant::now();
         while !wanted(self) {
@@ -101,7 +100,7 @@ impl Sidecar {
         }
     }
 
-    /// Waits until it leads; its epoch.
+    /// Waits until this sidecar leads, and returns its epoch.
     pub(crate) fn until_leads(&self) -> u64 {
         let start = Instant::now();
         loop {
@@ -120,7 +119,6 @@ impl Sidecar {
         assert!(sent.success());
     }
 
-    /// SIGKILL.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -143,7 +141,6 @@ fn open(address: SocketAddr, method: &str, path: &str) -> BufReader<TcpStream> {
     BufReader::new(stream)
 }
 
-/// One request.
 pub(crate) fn ask(address: SocketAddr, method: &str, path: &str) -> Answer {
     let mut text = String::new();
     open(address, method, path).read_to_string(&mut text).unwrap();

@@ -1,4 +1,4 @@
-//! The API server, a namespace of the test's own in it, and who may do what there.
+//! Gives each test its own namespace on the API server, with service accounts and permissions.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -15,11 +15,11 @@ use kubernetes::leader_election::ELECTION_ANNOTATION;
 use kubernetes::{Calls, Object};
 use serde_json::{Value, json};
 
-/// The variable that names the API server.
+/// The environment variable with the path of the API server's kubeconfig.
 const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
-/// Bound of one call of a test.
+/// The timeout of one API call.
 const CALL: Duration = Duration::from_secs(20);
-/// Bound of every wait: generous, it only catches a hang.
+/// The timeout of every wait. It is generous because it only has to catch a hang.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
 /// One test's view of the API server.
@@ -54,7 +54,7 @@ impl World {
         Self { calls: Calls::new(client, CALL), namespace: made.name_any(), directory }
     }
 
-    /// A directory that is gone with the test.
+    /// A path in the test's temporary directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -81,12 +81,12 @@ impl World {
         Api::namespaced(self.calls.client().clone(), &self.namespace)
     }
 
-    /// Makes an object as it is, with every field known to the server.
+    /// Applies an object. The server must know all its fields.
     pub(crate) async fn apply(&self, object: &Value) -> Value {
         self.apply_as(object, false).await
     }
 
-    /// Only asks whether the server would.
+    /// As `apply`, but as a dry run.
     pub(crate) async fn would_apply(&self, object: &Value) -> Value {
         self.apply_as(object, true).await
     }
@@ -104,7 +104,7 @@ impl World {
         serde_json::to_value(applied).unwrap()
     }
 
-    /// Makes a Lease that is free, as its last holder leaves it.
+    /// Creates a Lease that looks as if its last holder had released it.
     pub(crate) async fn free_lease(&self, name: &str) {
         let state = json!({"epoch": 1, "renewal": 1, "renewTime": 0}).to_string();
         self.apply(&json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -112,23 +112,22 @@ impl World {
             .await;
     }
 
-    /// Who holds a Lease: an identity.
+    /// The identity of the Lease's holder.
     pub(crate) async fn holder(&self, name: &str) -> Option<String> {
         self.api::<Lease>().get_opt(name).await.unwrap()?.spec?.holder_identity
     }
 
-    /// Deletes an object.
     pub(crate) async fn delete<K: Object>(&self, name: &str) {
         self.api::<K>().delete(name, &DeleteParams::default()).await.unwrap();
     }
 
-    /// Makes a service account and lets it do this with that.
+    /// Creates a service account with these RBAC rules.
     pub(crate) async fn account(&self, name: &str, rules: &Value) {
         self.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}})).await;
         self.allow(name, rules).await;
     }
 
-    /// Lets a service account do this from now on.
+    /// Sets the RBAC rules of a service account.
     pub(crate) async fn allow(&self, account: &str, rules: &Value) {
         const GROUP: &str = "rbac.authorization.k8s.io";
         let version = format!("{GROUP}/v1");
@@ -142,7 +141,7 @@ impl World {
             .await;
     }
 
-    /// A token of a service account, of no use once `bound`, an object, is gone.
+    /// A token of a service account. It becomes invalid when the object `bound` is deleted.
     pub(crate) async fn token(&self, account: &str, bound: Option<&Value>) -> String {
         let mut spec = json!({"expirationSeconds": 3600});
         if let Some(bound) = bound {
@@ -164,7 +163,7 @@ impl World {
     }
 }
 
-/// Looks until `look` says `Ok`; its last `Err` is what was seen instead.
+/// Polls until `look` returns `Ok`. Panics with the last `Err` after the timeout.
 pub(crate) async fn until<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,

@@ -1,5 +1,5 @@
-//! An API server for Leases, pods' labels, one Service and its slices. Each sidecar has a door of its own, to be broken
-//! alone.
+//! A mock API server for Leases, pod labels, one Service and its slices. Each sidecar connects to its own address, a
+//! `Door`, so that a test can cut off one sidecar alone.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,10 +13,9 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-/// What a door does.
+/// How a `Door` answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Answers.
     Up,
     /// Never answers.
     Silent,
@@ -26,9 +25,9 @@ pub(crate) enum Mode {
     Forbidden,
     /// 401 to everybody without this token.
     Wants(&'static str),
-    /// 404 to creations, as without the namespace.
+    /// 404 to creations, as if the namespace did not exist.
     NoNamespace,
-    /// The next creation comes too late.
+    /// The next creation loses a race with another client.
     CreateRace,
 }
 
@@ -41,11 +40,10 @@ struct Objects {
     asked: Vec<(String, String)>,
 }
 
-/// The server.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Api(Arc<(Mutex<Objects>, Condvar)>);
 
-/// One address of it.
+/// One listening address of the mock server, with its own `Mode`.
 #[derive(Debug, Clone)]
 pub(crate) struct Door {
     api: Api,
@@ -62,7 +60,6 @@ impl Api {
         self.0.0.lock().unwrap()
     }
 
-    /// An object.
     pub(crate) fn get(&self, path: &str) -> Option<Value> {
         self.lock().by_path.get(path).cloned()
     }
@@ -72,13 +69,13 @@ impl Api {
         Some(self.get(LEASE)?["spec"]["holderIdentity"].as_str()?.to_owned())
     }
 
-    /// Puts an object there, whatever was.
+    /// Creates or overwrites an object.
     pub(crate) fn put(&self, path: &str, object: Value) {
         put(&mut self.lock(), path, object);
         self.0.1.notify_all();
     }
 
-    /// A Lease that `holder` holds with this TTL.
+    /// Stores a Lease that `holder` holds with this TTL.
     pub(crate) fn hold(&self, holder: &str, seconds: u64) {
         self.put(
             LEASE,
@@ -88,7 +85,7 @@ impl Api {
         );
     }
 
-    /// Makes the Lease free, as its last holder leaves it.
+    /// Stores a Lease that looks as if its last holder had released it.
     pub(crate) fn free(&self) {
         self.put(
             LEASE,
@@ -111,12 +108,12 @@ impl Api {
         self.0.1.notify_all();
     }
 
-    /// What was asked: verbs and paths, watches as `WATCH`.
+    /// The verbs and paths of all requests so far. Watches have the verb `WATCH`.
     pub(crate) fn asked(&self) -> Vec<(String, String)> {
         self.lock().asked.clone()
     }
 
-    /// Another address.
+    /// Starts listening on a new address.
     pub(crate) fn door(&self) -> Door {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -136,7 +133,6 @@ impl Api {
 }
 
 impl Door {
-    /// Breaks or mends it.
     pub(crate) fn set(&self, mode: Mode) {
         *self.mode.lock().unwrap() = mode;
     }
@@ -241,7 +237,7 @@ async fn answer(
     axum::Json(answer).into_response()
 }
 
-/// Events after the version that was asked for, until the door breaks or two seconds are over.
+/// Serves a watch from the requested version, for two seconds or until the test breaks the `Door`.
 fn follow(door: &Door, query: &str) -> Response {
     let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion=")).unwrap();
     let from: u64 = from.parse().unwrap();

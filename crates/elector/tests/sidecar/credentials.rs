@@ -1,4 +1,4 @@
-//! Credentials of a kubeconfig that are replaced while the sidecar runs: read anew when the old ones are refused.
+//! A running sidecar reads its kubeconfig again when the API server refuses the old credentials.
 
 use crate::api::{Api, Mode};
 use crate::process::{Sidecar, until};
@@ -36,7 +36,7 @@ fn k11_a_token_that_is_replaced_is_read_anew_however_late() {
     until("the file is read anew", || one.log().matches("they were read again").count() >= 4);
     one.until_leads();
     assert_eq!(one.get("/readyz").code, 200);
-    // The election's own words for a call, counted by what was answered.
+    // The metrics count requests by the status of their response.
     let metrics = one.get("/metrics").body;
     assert!(metrics.contains("status=\"401\"") && metrics.contains("status=\"200\""), "{metrics}");
 }

@@ -1,4 +1,4 @@
-//! The sixteen defects of the sidecar whose place this one takes, each a test by name.
+//! One test for each of the sixteen known defects of the older sidecar that this one replaces.
 
 use std::time::{Duration, Instant};
 
@@ -68,7 +68,7 @@ fn defect_04_a_deleted_record_is_no_free_one() {
     api.delete();
     until("made again by its holder", || api.holder().is_some_and(|holder| holder.starts_with("one_")));
     let now = one.until_leads();
-    // On a machine that stood still for longer than the deadline it is another term, but never an older one.
+    // If the machine stalled past the deadline, the epoch may be higher, but never lower.
     assert!(now >= epoch, "{now} after {epoch}");
     assert!(!two.leads() || !one.leads());
 }

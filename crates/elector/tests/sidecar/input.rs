@@ -1,4 +1,4 @@
-//! Bad input: each one clear sentence and a non-zero exit, or a retry that says so.
+//! Bad input causes a clear message and either a non-zero exit or a retry.
 
 use std::net::TcpListener;
 

@@ -1,7 +1,7 @@
-//! The sidecar as a process, against an API server that is a few lines and can be broken at will.
+//! Tests the sidecar as a process against a small mock API server with injectable faults.
 //!
-//! Waits are bounded generously and nothing depends on the machine being fast: what must never happen is asserted
-//! whenever it is looked at, what must happen is waited for.
+//! No test needs a fast machine: tests wait for expected states with generous timeouts, and check for forbidden states
+//! at each poll.
 
 #![allow(
     clippy::unwrap_used,

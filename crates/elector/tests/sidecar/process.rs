@@ -1,4 +1,4 @@
-//! A sidecar that runs, and what it answers.
+//! Runs a sidecar as a process and queries it over HTTP.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,10 +11,9 @@ use serde_json::Value;
 
 use crate::api::Door;
 
-/// Nothing that is waited for takes longer, on any machine.
+/// The timeout of every wait, long enough for a slow machine.
 pub(crate) const LONG: Duration = Duration::from_secs(90);
 
-/// One answer.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) code: u16,
@@ -28,7 +27,6 @@ impl Answer {
     }
 }
 
-/// One sidecar.
 #[derive(Debug)]
 pub(crate) struct Sidecar {
     child: Child,
@@ -36,7 +34,7 @@ pub(crate) struct Sidecar {
     address: Option<SocketAddr>,
 }
 
-/// The command for a sidecar behind that door, with these further arguments.
+/// The command for a sidecar that uses the mock API server at `door`, with these additional arguments.
 pub(crate) fn command(door: SocketAddr, directory: &std::path::Path, arguments: &[&str]) -> Command {
     let kubeconfig = directory.join("kubeconfig");
     let text = format!(
@@ -121,12 +119,12 @@ impl Sidecar {
         self.status()["isLeader"] == true
     }
 
-    /// The old answer.
+    /// The leader's name from `/`, the endpoint that is compatible with the older sidecar.
     pub(crate) fn name(&self) -> String {
         self.get("/").json()["name"].as_str().unwrap().to_owned()
     }
 
-    /// Looks at `/status` until it is as wanted.
+    /// Polls `/status` until `wanted` returns true.
     pub(crate) fn until(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let start = Instant::now();
         loop {
@@ -143,7 +141,7 @@ impl Sidecar {
         self.until("leads", |status| status["isLeader"] == true)["epoch"].as_u64().unwrap()
     }
 
-    /// SIGTERM, and its end.
+    /// Sends SIGTERM and waits for the exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         signal(self.pid(), "TERM");
         let start = Instant::now();
@@ -156,13 +154,12 @@ impl Sidecar {
         }
     }
 
-    /// SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Its end, when it comes by itself.
+    /// Waits until the process exits by itself.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         self.child.wait().unwrap()
     }
@@ -178,7 +175,6 @@ impl Drop for Sidecar {
     }
 }
 
-/// Sends a signal to one process.
 pub(crate) fn signal(pid: u32, name: &str) {
     let signal = match name {
         "TERM" => rustix::process::Signal::TERM,
@@ -190,7 +186,6 @@ pub(crate) fn signal(pid: u32, name: &str) {
     rustix::process::kill_process(pid, signal).unwrap();
 }
 
-/// Waits for a condition.
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {

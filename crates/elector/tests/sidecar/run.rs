@@ -1,4 +1,4 @@
-//! `--run`: a command that runs only while this one leads, and ends with all its children before the deadline.
+//! `--run`: the command runs only while its sidecar leads, and ends with all its children before the deadline.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::api::{Api, Mode};
 use crate::process::{Sidecar, signal, until};
 
-/// A command whose child has a session of its own and will not hear of SIGTERM; both write their pids.
+/// A command that starts a child in a new session. Both ignore SIGTERM and write their pids to a file.
 fn stubborn(directory: &Path) -> String {
     let pids = directory.join("pids");
     let pids = pids.display();

@@ -1,8 +1,8 @@
 //! Options of users' lines whose value is in a Secret: `ldapbindpasswd=$(bind-password)`.
 //!
-//! Decides which options these are, and what stands in the file that PostgreSQL reads instead of one. Only options in which
-//! PostgreSQL takes any text: a Secret that changes can then never make the whole `pg_hba.conf` invalid, nor bring its value into
-//! an error message. Must never let a value add anything to its line. Proved by `tests`.
+//! In `pg_hba.conf`, such an option is replaced by the name of a file. Only options that accept any text are supported,
+//! so that a changed Secret can neither make `pg_hba.conf` invalid nor leak into an error message. A value must never
+//! be able to add anything to its line.
 
 use super::{Parts, Refused, Word, parts, written};
 
@@ -12,15 +12,15 @@ const LIST: &str = "radiussecrets";
 const PASSWORDS: [&str; 2] = ["ldapbindpasswd", LIST];
 /// The options that may take their value from the Secret.
 const OPTIONS: [&str; 3] = ["ldapbinddn", "ldapbindpasswd", LIST];
-/// A reference is the name of a file, which may have 255 bytes.
+/// The length limit of a reference. It is used as a file name, which may have at most 255 bytes.
 const LONGEST: usize = 200;
 
-/// An option that takes its value from the Secret. Shown as users write it.
+/// An option that takes its value from the Secret. `Display` gives the form that users write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// The option, such as `ldapbindpasswd`.
     pub option: &'static str,
-    /// The keys: several only in a list.
+    /// The keys in the Secret. Only a list option can have more than one.
     pub keys: Vec<String>,
 }
 
@@ -71,14 +71,14 @@ fn quote(text: &str) -> String {
 /// The options of a line that take their value from the Secret.
 ///
 /// # Errors
-/// What a user must change.
+/// If a reference is malformed, too long, or in an unsupported option.
 pub fn references(line: &str) -> Result<Vec<Reference>, Refused> {
     let options = parts(line).map(|parts| parts.options).unwrap_or_default();
     options.iter().flatten().filter_map(|word| Reference::of(word).transpose()).collect()
 }
 
-/// The line with the file of each reference in its place. Where one has none the line lets nobody in: without it, those whom it
-/// is about would be judged by the next line that matches.
+/// Replaces each reference in the line by its file. If a file is missing, the line becomes a `reject` line, because
+/// leaving it out would let its clients fall through to the next matching line.
 pub fn resolve(line: &str, file: impl Fn(&Reference) -> Option<String>) -> String {
     if references(line).is_ok_and(|references| references.is_empty()) {
         return line.to_owned();
@@ -129,7 +129,7 @@ mod tests {
                 vec!["ldapbinddn=$(dn)", "ldapbindpasswd=$(pw)"],
             ),
             ("host all all all radius radiussecrets=\"$(a), $(b)\"", vec!["radiussecrets=$(a),$(b)"]),
-            // No options, and no text that could mean one.
+            // Neither a role pattern nor `$username` is a reference.
             ("host all \"/^(a|b)$(c)\" all ldap ldapsearchfilter=\"(uid=$username)\"", vec![]),
         ] {
             assert_eq!(shown(line), Ok(found.into_iter().map(str::to_owned).collect()), "{line}");
@@ -153,7 +153,7 @@ mod tests {
         let one = |option| Reference { option, keys: vec!["k".to_owned()] };
         let value = r#"a "b", c\ #d$(k)\"#;
         assert_eq!(one("ldapbindpasswd").with_values(&[value]), r#"ldapbindpasswd="a ""b"", c\ #d$(k)\""#);
-        // A list within the option: PostgreSQL takes its items apart a second time.
+        // Items are quoted twice, because PostgreSQL parses the option first and then the list in it.
         assert_eq!(one(LIST).with_values(&["a,b", "c\"d"]), r#"radiussecrets="""a,b"",""c""""d""""#);
     }
 

@@ -18,8 +18,8 @@ use crate::process_work::ProcessWork;
 use crate::program::{Program, ProgramError};
 use crate::stall::Sample;
 
-/// Before the first byte arrives, the patience is longer by this factor. The source then writes a checkpoint and
-/// measures its files, which cannot be observed here.
+/// Until the first byte arrives, the stall timeout is multiplied by this factor. In that time the source writes a
+/// checkpoint and measures its files, which cannot be observed here.
 const BEFORE_THE_FIRST_BYTE: u32 = 12;
 
 /// Why a clone failed.
@@ -57,8 +57,8 @@ pub async fn clone_from(
     install_clone(layout).await
 }
 
-/// Copies the data directory of `upstream`, with all WAL that it needs to become consistent, beside the member's own
-/// place for it. Fails if nothing is copied for `patience`.
+/// Copies the data directory of `upstream` to [`Layout::unfinished_data`], with all WAL that it needs to become
+/// consistent. Fails if nothing is copied for `patience`.
 ///
 /// The WAL comes through the member's slot, which the leader has created before. The slot advances with the copy and
 /// keeps what the standby needs next. The caller writes settings and `standby.signal` before the first start.
@@ -88,7 +88,7 @@ pub async fn fetch_clone(
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
-        // Now it waits for that child, and then flushes everything.
+        // After the copy, the program waits for that child and then flushes everything.
         _ => Sample { position: run_time(ProcessWork::of_program(pid)), patience },
     };
     program
@@ -119,8 +119,8 @@ pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     Ok(())
 }
 
-/// Moves a data directory with diverged WAL aside before a clone replaces it (§4 step 10). False if there is none.
-/// Earlier ones stay, too.
+/// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is none. Does not
+/// overwrite directories that were moved aside earlier (§4 step 10).
 pub async fn set_data_aside(layout: &Layout) -> Result<bool, DurableError> {
     let (data, base) = (layout.data(), layout.diverged_data());
     durable::run_off_thread(&data.clone(), move || {
@@ -161,8 +161,8 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
     .await
 }
 
-/// Removes a data directory that has nothing that the leader lacks. After a crash, it is still in its place, or has
-/// another name, under which the next call removes it.
+/// Removes a data directory whose content the leader has, too. The directory is renamed first, so that a crash never
+/// leaves it half removed in its place. The next call removes such a leftover.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
     let (data, replaced) = (layout.data(), layout.replaced_data());
     durable::run_off_thread(&data.clone(), move || {

@@ -27,7 +27,7 @@ pub(super) const MAX_CRASHES: u8 = 3;
 /// What a resource wants to have inside a database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatabaseContents {
-    /// Extensions. One that another needs comes before it.
+    /// The extensions, with dependencies first.
     pub extensions: Vec<Extension>,
     /// Whether to refuse extensions that only a superuser can create.
     pub trusted_only: bool,
@@ -76,7 +76,7 @@ pub async fn ensure_contents(
         }
         count_attempts(session, uid, database, |begun| *begun.entry(name.clone()).or_default() += 1).await?;
         let outcome = session.batch("create an extension", &make).await;
-        // That this can be written proves that PostgreSQL did not crash.
+        // Reset the count. If this write succeeds, PostgreSQL did not crash.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
         outcome?;
@@ -85,8 +85,8 @@ pub async fn ensure_contents(
     in_transaction(session, update_grants(session, uid, database, &contents.grants)).await
 }
 
-/// Changes the numbers of failed attempts to create extensions. They are stored in the registry for the next leader: if
-/// every new leader tried again, the same crash would end one after the other.
+/// Updates the counts of failed attempts to create extensions. The registry keeps them across failovers; otherwise each
+/// new leader would try again and crash in the same way.
 async fn count_attempts(
     session: &Session,
     uid: &str,
@@ -226,8 +226,8 @@ fn grant_statements(owner: &str, role: &str, access: Access) -> Result<Vec<Strin
     ])
 }
 
-/// Statements that revoke all rights of a role, except on its own objects, because an owner's rights can be revoked,
-/// too. `PUBLIC` keeps `USAGE` on the schema, as PostgreSQL grants it by default.
+/// Statements that revoke all rights of a role. They skip the role's own objects, where it would lose its rights as the
+/// owner. `PUBLIC` keeps `USAGE` on the schema, as PostgreSQL grants it by default.
 async fn revoke_statements(
     session: &Session,
     owner: Option<&str>,

@@ -43,7 +43,7 @@ pub(super) struct Entry {
     /// The roles of which this one was made a member.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The owner with which the database is created. Later the owner whose future tables `grants` include.
+    /// The owner at creation. Later, the owner whose future tables are covered by `grants`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.

@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(kept.name, "00000001-0000000000300100");
         let KeptContents::Log(manifest) = &kept.contents else { panic!("{kept:?}") };
         let names: Vec<&str> = manifest.files.iter().map(|f| f.name.as_str()).collect();
-        // The recycled segment 5 holds nothing of its own, segment 2 is before the fork.
+        // Segment 5 is skipped because it is recycled, and segment 2 because it is before the fork.
         assert_eq!(
             names,
             [
@@ -303,7 +303,7 @@ mod tests {
         );
         assert!(manifest.is_complete() && kept.path.join(names[3]).exists());
         assert_eq!(keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap().name, kept.name);
-        // The log has grown since: another copy, and the first stays.
+        // More WAL leads to a second copy, and the first one stays.
         write_segment(&layout, 2, 5, 5);
         let second = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
         assert_eq!(second.name, "00000001-0000000000300100.2");
@@ -318,7 +318,7 @@ mod tests {
         assert!(!manifest.is_complete());
         assert_eq!((manifest.files.len(), manifest.left_out.len()), (2, 2), "{manifest:?}");
         assert!(manifest.bytes() <= SIZE + 4096);
-        // Without a known fork the newest counts most.
+        // If the fork is unknown, the newest segment is copied first.
         let (_volume, layout) = volume();
         let kept = keep(&layout, size(), None, SIZE + 4096).unwrap().unwrap();
         let KeptContents::Log(manifest) = &kept.contents else { panic!("{kept:?}") };
@@ -334,7 +334,7 @@ mod tests {
         let kept = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
         assert!(matches!(&kept.contents, KeptContents::Log(manifest) if manifest.files.len() == 4));
         assert!(!layout.diverged_wal().join(HIDDEN).exists());
-        // A damaged list is not taken for nothing.
+        // A directory with a damaged manifest is still listed.
         fs::write(kept.path.join(MANIFEST), b"{").unwrap();
         let listed = list(&layout).unwrap();
         assert!(matches!(&listed[0].contents, KeptContents::Unknown { .. }), "{listed:?}");

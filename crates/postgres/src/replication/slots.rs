@@ -82,7 +82,7 @@ pub struct Dropped {
     pub in_use: BTreeSet<Incarnation>,
 }
 
-/// Drops the unused slots `m_…` of all other members. Leaves logical slots, those of clones and those of users.
+/// Drops the unused slots `m_…` of members not in `members`. Keeps logical slots and those of clones and users.
 ///
 /// `members` must have all members of all electorates in the record, and those that are about to join, because a member
 /// without its slot may have to be cloned again.

@@ -1,4 +1,4 @@
-//! Lists who streams from this server and how far each has flushed.
+//! Lists this server's walsenders and how far their standbys have flushed.
 //!
 //! A walsender belongs to a member only if its application name *and* its role have the same incarnation (I10). A NULL
 //! position means unknown (P14). Tested by `tests/servers/standby_names.rs`, too.

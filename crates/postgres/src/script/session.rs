@@ -103,7 +103,7 @@ impl ScriptSession {
         self.process
     }
 
-    /// Runs all statements up to the first that fails. Fails if a statement stalls by `sample`.
+    /// Runs all statements up to the first that fails. Also fails if `sample` shows no progress.
     pub async fn run(mut self, script: &Script, sample: impl FnMut() -> Sample) -> Result<(), RunError> {
         let current = AtomicUsize::new(0);
         let done = run_unless_stalled(self.run_all(script, &current), sample).await;

@@ -7,7 +7,7 @@ fn split(text: &str) -> Vec<(usize, String)> {
     script.statements.into_iter().map(|statement| (statement.line, statement.text)).collect()
 }
 
-/// All of these are one statement.
+/// Asserts that the text is parsed as one statement.
 #[track_caller]
 fn is_one(text: &str) {
     let statements = split(&format!("{text};\nSELECT 2"));
@@ -48,7 +48,7 @@ fn semicolons_within_quotes_are_text() {
     ] {
         is_one(text);
     }
-    // Only a further line goes on with the escapes of the first.
+    // A string continues an `E'…'` string, and inherits its escapes, only after a line break.
     assert_eq!(split(r"SELECT E'a' '\'; SELECT 2").len(), 2);
 }
 
@@ -68,7 +68,7 @@ fn rules_and_bodies_of_functions_have_statements_within() {
 fn what_only_psql_can_do_is_refused_with_its_line() {
     assert_eq!(refused("SELECT 1;\n\\connect app\n"), ScriptError::Backslash { line: 2 });
     assert_eq!(refused("SELECT 1 \\gset"), ScriptError::Backslash { line: 1 });
-    // The data after it is no SQL.
+    // The data after `COPY` is not SQL.
     let copy = "\nCOPY public.t (\"from\", b)\n  FROM stdin;\n1\tit's\n\\.\n";
     assert_eq!(refused(copy), ScriptError::Copy { line: 3 });
     assert_eq!(refused("copy t to STDOUT"), ScriptError::Copy { line: 1 });

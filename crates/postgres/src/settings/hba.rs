@@ -46,7 +46,6 @@ pub struct HbaLine {
 #[error("{line:?} {why}")]
 pub struct HbaLineError {
     line: String,
-    /// What is wrong with it.
     why: Refused,
 }
 
@@ -58,8 +57,8 @@ impl HbaLine {
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Lets PostgreSQL read options with a value from a Secret from files. It logs the line after each failed login,
-    /// which then has only the name of the file. Without the file, the line admits nobody.
+    /// Replaces each option that refers to a Secret by the name of a file, because PostgreSQL logs the line after each
+    /// failed login. If a file is missing, the line admits nobody.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -171,8 +170,8 @@ impl Hba {
     }
 }
 
-/// Quotes a word. Returns an empty one, which matches nobody, for a leading slash, which would make it a pattern even
-/// in quotes, and for control characters, which could end the line.
+/// Quotes a word. A leading slash would make it a pattern even in quotes, and a control character could end the line,
+/// so in these cases the result is an empty word, which matches nobody.
 fn quote(text: &str) -> String {
     if text.starts_with('/') || text.chars().any(char::is_control) {
         return "\"\"".to_owned();

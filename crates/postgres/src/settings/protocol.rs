@@ -16,7 +16,6 @@ use crate::conninfo::{Purpose, Upstream};
 use crate::layout::Layout;
 use crate::log_line::LINE_PREFIX;
 
-/// `wal_level`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WalLevel {
     #[default]
@@ -63,7 +62,7 @@ pub struct Protocol {
     pub wal_level: WalLevel,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
     pub names: Names,
-    /// This member's incarnation, by which its application name and its slot on the upstream are called.
+    /// This member's incarnation, which determines its application name and the name of its slot on the upstream.
     pub incarnation: Incarnation,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<Upstream>,
@@ -95,7 +94,6 @@ impl Protocol {
         }
     }
 
-    /// Renders the file.
     pub fn render(&self) -> Result<String, SettingsError> {
         let mut out =
             String::from("# Rendered by the agent before every start and reload; edits are lost.\n");
@@ -149,7 +147,7 @@ impl Protocol {
             ("password_encryption", fixed("scram-sha-256")),
             ("hba_file", self.layout.data().join("pg_hba.conf").to_string_lossy().into_owned()),
             ("ident_file", self.layout.data().join("pg_ident.conf").to_string_lossy().into_owned()),
-            // Logs go to the agent line by line (see `log`).
+            // Logs go to the agent line by line (see `log_line`).
             ("log_destination", fixed("stderr")),
             ("logging_collector", fixed("off")),
             ("log_line_prefix", fixed(LINE_PREFIX)),

@@ -19,14 +19,13 @@ use postgres::settings::{
 use postgres::stall::Sample;
 use postgres::{Binaries, Layout, Session, gate, replication, roles, standby_mode};
 
-/// Bound of every single step: generous, it only catches a hang.
+/// The timeout of each step. It is generous because it only has to catch a hang.
 pub(crate) const BOUND: Duration = Duration::from_secs(20);
 
-/// Directories of server programs, separated as in `PATH`: the tests use exactly these. Set by the program that runs
-/// the tests inside a root file system, whose `/tmp` is its own.
+/// The environment variable that lists the directories of the server programs to test, separated as in `PATH`. The
+/// runner sets it when it runs the tests in a root file system with a private `/tmp`.
 const VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// One row, by whoever.
 pub(crate) const INSERT: &str = "INSERT INTO public.t VALUES (1)";
 
 /// Runs the test once per major: those that [`VARIABLE`] names, else those that are installed. PostgreSQL refuses to
@@ -54,7 +53,7 @@ where
     }
 }
 
-/// A test of this name, once per major.
+/// Defines a test that runs once for each major version.
 macro_rules! each_major {
     ($name:ident, $test:expr) => {
         #[test]
@@ -76,7 +75,7 @@ fn servers() -> Vec<Binaries> {
 
 static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// A new cluster. Where `/tmp` is ours alone the first one is kept, and the others are copies of it.
+/// Creates a data directory. With a private `/tmp`, `initdb` runs only once and its result is copied.
 async fn initdb(binaries: &Binaries, layout: &Layout) {
     let bound = Duration::from_secs(120);
     if std::env::var_os(VARIABLE).is_none() {
@@ -190,7 +189,7 @@ impl Lab {
         self.root.path()
     }
 
-    /// Makes a locale of the C library, which images of the tests lack, for the servers of this test that start later.
+    /// Builds a libc locale that the test images lack. Servers that this test starts later can use it.
     pub(crate) async fn make_locale(&self, name: &str) {
         let path = self.path().join("locale");
         std::fs::create_dir_all(&path).unwrap();
@@ -221,7 +220,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// An empty volume.
+    /// A member with an empty volume.
     pub(crate) fn new(lab: &Arc<Lab>, number: u64) -> Self {
         let volume = lab.path().join(format!("v{number}"));
         let run = lab.path().join(format!("r{number}"));
@@ -245,14 +244,14 @@ impl Member {
         Self { lab: lab.clone(), layout, settings, incarnation, server: None, log }
     }
 
-    /// A new cluster, started as a master that waits for nobody real.
+    /// The running primary of a new cluster. Its commits wait for a standby that does not exist.
     pub(crate) async fn primary(lab: &Arc<Lab>, number: u64) -> Self {
         let mut member = Self::new(lab, number);
         member.initialise().await;
         member
     }
 
-    /// Makes the cluster on the empty volume and starts it as a master.
+    /// Creates a data directory on the empty volume and starts the server as a primary.
     pub(crate) async fn initialise(&mut self) {
         initdb(&self.lab.binaries, &self.layout).await;
         self.start_primary().await;
@@ -280,7 +279,7 @@ impl Member {
         member
     }
 
-    /// Role, slot and map line for another member.
+    /// Creates the role, slot and `pg_ident.conf` line for another member.
     pub(crate) async fn admit(&mut self, member: Incarnation) {
         let session = self.session().await;
         let one = BTreeSet::from([member]);
@@ -311,13 +310,13 @@ impl Member {
         self.start().await;
     }
 
-    /// The same for a server that need not come up.
+    /// Starts the server as a standby, without waiting for it to come up.
     pub(crate) async fn try_start_standby(&mut self) {
         standby_mode::prepare_standby_start(&self.layout).await.unwrap();
         self.spawn().await;
     }
 
-    /// The same, to stream from `leader`.
+    /// As `try_start_standby`, with `leader` as the upstream.
     pub(crate) async fn try_start_standby_of(&mut self, leader: &Self) {
         self.settings.protocol.upstream = Some(leader.upstream());
         self.try_start_standby().await;
@@ -354,7 +353,7 @@ impl Member {
         Prober::new(self.layout.clone()).observe(BOUND).await
     }
 
-    /// Looks until the condition holds and fails with the last sight.
+    /// Polls until the condition holds. Panics with the last observation after the timeout.
     pub(crate) async fn wait_for(&self, what: &str, condition: impl Fn(&Observation) -> bool) -> Observation {
         let start = Instant::now();
         let mut prober = Prober::new(self.layout.clone());
@@ -402,7 +401,7 @@ impl Member {
         ended
     }
 
-    /// Kills the postmaster and every process that is left of it.
+    /// Kills the postmaster and all its children.
     pub(crate) async fn kill(&mut self) {
         let mut server = self.server.take().unwrap();
         let parent = server.id().unwrap();
@@ -411,7 +410,7 @@ impl Member {
         for pid in &children {
             send(*pid, rustix::process::Signal::KILL);
         }
-        // They are the shared memory's last users, and a start is refused while it is in use.
+        // Wait for the children, because PostgreSQL refuses to start while they use the old shared memory.
         let start = Instant::now();
         while let Some(pid) = children.iter().find(|pid| is_alive(**pid)) {
             assert!(start.elapsed() < BOUND, "{pid} survives SIGKILL");
@@ -427,7 +426,7 @@ impl Member {
         WalReader::new(&self.lab.binaries, &self.layout.data(), self.control().await.segment)
     }
 
-    /// Seals it and gives the end of its log.
+    /// Seals this member and returns the end of its WAL.
     pub(crate) async fn seal(&mut self) -> Position {
         let session = self.session().await;
         postgres::seal::stop_receiving(&self.layout, &session, &self.settings, BOUND).await.unwrap();
@@ -453,7 +452,7 @@ impl Member {
             .unwrap();
     }
 
-    /// Puts a line behind those that we render, which wins until they are rendered again, and in force.
+    /// Appends a line to `postgresql.auto.conf` and reloads. It overrides our settings until they are rendered again.
     pub(crate) async fn override_setting(&self, line: &str) {
         let file = self.layout.data().join("postgresql.auto.conf");
         let text = std::fs::read_to_string(&file).unwrap();
@@ -461,7 +460,7 @@ impl Member {
         postgres::reload::reload(&self.layout, &self.session().await, BOUND).await.unwrap();
     }
 
-    /// A client's session over the socket: commits wait as the server says.
+    /// Opens a client session over the Unix socket, with the server's `synchronous_commit`.
     pub(crate) async fn client(&self) -> tokio_postgres::Client {
         let (client, connection) = tokio_postgres::Config::new()
             .host_path(self.layout.socket_directory())
@@ -488,7 +487,7 @@ impl Member {
         }
     }
 
-    /// A client's commit of one row that nobody acknowledges, left waiting.
+    /// Inserts a row as a client, and returns once the commit waits for a standby.
     pub(crate) async fn waiting_commit(&self) -> tokio::task::JoinHandle<Result<u64, tokio_postgres::Error>> {
         let client = self.client().await;
         let waiting = tokio::spawn(async move { client.execute(INSERT, &[]).await });
@@ -496,7 +495,7 @@ impl Member {
         waiting
     }
 
-    /// A master whose log is flushed while a long record is still being written.
+    /// A primary whose WAL buffers are so small that it flushes parts of a long record while still writing it.
     pub(crate) async fn with_small_buffers(lab: &Arc<Lab>, number: u64) -> Self {
         let mut member = Self::new(lab, number);
         let small = [
@@ -511,7 +510,7 @@ impl Member {
         member
     }
 
-    /// Kills this master in the middle of a record of which `standby` has a part. A position within that part.
+    /// Kills this primary when `standby` has received part of a record. Returns a position within that part.
     pub(crate) async fn kill_in_a_record(&mut self, standby: &Self) -> Lsn {
         let client = self.client().await;
         let backend: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
@@ -529,8 +528,8 @@ impl Member {
         part
     }
 
-    /// Leaves so many pages to write that the checkpoint after a standby's promotion takes a minute, unless somebody
-    /// asks for a fast one. To freeze the checkpointer instead may hold up the promotion itself: on 19 it can wait for
+    /// Dirties so many pages that the checkpoint after a standby's promotion takes a minute, unless a fast one is
+    /// requested. Freezing the checkpointer instead could block the promotion, which on PostgreSQL 19 can wait for
     /// every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
@@ -538,7 +537,7 @@ impl Member {
         self.session().await.batch("write", pages).await.unwrap();
     }
 
-    /// The table that [`INSERT`] writes to.
+    /// Creates the table that [`INSERT`] writes to.
     pub(crate) async fn make_table(&self) {
         self.session().await.batch("table", "CREATE TABLE public.t (x int)").await.unwrap();
     }
@@ -554,8 +553,7 @@ impl Member {
         lines[lines.len().saturating_sub(60)..].join("\n")
     }
 
-    /// The postmaster, while it runs.
-    /// The startup process of a server that may not answer yet.
+    /// The pid of the startup process. Works even if the server does not accept connections yet.
     pub(crate) async fn startup(&self) -> i32 {
         child(self.pid(), "startup").await
     }
@@ -579,7 +577,7 @@ impl Drop for Member {
         let Some(server) = &self.server else { return };
         let Some(pid) = server.id() else { return };
         for child in children(pid) {
-            // A test may have frozen one.
+            // A test may have frozen this child.
             send(child, rustix::process::Signal::CONT);
             send(child, rustix::process::Signal::KILL);
         }
@@ -591,7 +589,7 @@ pub(crate) fn send(pid: i32, signal: rustix::process::Signal) {
     let _ = rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), signal);
 }
 
-/// True while it runs; a zombie that nobody has buried yet does not.
+/// Whether the process exists and is not a zombie.
 pub(crate) fn is_alive(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')')
@@ -621,8 +619,7 @@ pub(crate) fn children(parent: u32) -> Vec<i32> {
     found
 }
 
-/// The name of our own uid: peer authentication compares it with the map.
-/// The child of a process in whose command line this stands.
+/// Waits for a child of `parent` whose command line contains `words`, and returns its pid.
 pub(crate) async fn child(parent: u32, words: &str) -> i32 {
     let start = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! A crash after every step: of the agent, whose work is dropped where it waits, and of the server, whose processes are
-//! killed. Running the same again finishes the job, or the way back undoes it; what was acknowledged is there.
+//! Crashes the agent (by dropping its future) or the server (by killing it) after each step of an operation. A retry
+//! must finish the operation, or a rollback must undo it, without losing an acknowledged commit.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -19,8 +19,8 @@ use postgres::steps::{self, StepKind};
 use postgres::timeline_history::{History, file_name, planted_files};
 use postgres::{diverged_wal, promote, reload, seal, standby_mode};
 
-/// Works until it has waited this many times, and is then dropped. None when it was. Each place where the work waits is
-/// the end of a step: an answer of the server, a file that is durable, a line of a program.
+/// Drops `work` after it has waited `waits` times, and then returns `None`. Each wait is the end of a step, such as an
+/// answer of the server, a flushed file or a line of a program's output.
 async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     let mut work = pin!(work);
     let mut left = waits;
@@ -38,8 +38,8 @@ async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> 
     .await
 }
 
-/// The same in a runtime of its own, as an agent has one: what it does beside the waiting, such as an fsync that began,
-/// is done when this returns, and does not meet the next attempt.
+/// Runs `cut_short` in its own runtime. Dropping the runtime waits for background work such as an fsync, which
+/// therefore cannot interfere with the next attempt.
 fn die_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     tokio::task::block_in_place(|| {
         let agent = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -47,7 +47,7 @@ fn die_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     })
 }
 
-/// Waits until no program works on this directory any more: a killed one may have started another.
+/// Waits until no process has this directory in its command line, because a killed program may leave a child.
 pub(crate) async fn wait_for_nobody(data: &Path) {
     let data = data.to_str().unwrap().as_bytes();
     let start = Instant::now();
@@ -64,14 +64,14 @@ pub(crate) async fn wait_for_nobody(data: &Path) {
     }
 }
 
-/// Set by the long form (`cargo xtask test postgres --all`): every step, not only some.
+/// `cargo xtask test postgres --all` sets this variable to crash after every step instead of a sample.
 const EVERY: &str = "MATRIARCH_EVERY_STEP";
 
-/// No work here waits more often than this: a promotion on a busy disk asks every two milliseconds.
+/// The limit of waits in one operation. It is high because a promotion on a busy disk polls every 2 ms.
 const LAST: usize = 5000;
 
-/// After how many steps the work dies, until it was done before that: every early one, then ever fewer, since later
-/// ones repeat the same loop; in the long form every one.
+/// The numbers of steps after which to crash. The gaps between them grow, because late steps only repeat one loop. With
+/// [`EVERY`] there are no gaps.
 struct Deaths {
     next: usize,
     every: bool,
@@ -82,7 +82,7 @@ impl Deaths {
         Self { next: 0, every: std::env::var_os(EVERY).is_some() }
     }
 
-    /// The next one, unless the last work was done before it died.
+    /// The next number of steps; `None` if the last attempt finished before its crash.
     fn after(&mut self, done: bool) -> Option<usize> {
         if done {
             return None;
@@ -110,7 +110,7 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
         let stopped = die_after(work, steps).is_some();
         drop(session);
         if rounds % 2 == 0 {
-            // The server dies as well; a member that may be sealed starts without an upstream.
+            // Crash the server, too. A member that may have sealed restarts without an upstream.
             two.kill().await;
             two.start_standby(None).await;
         }
@@ -154,7 +154,7 @@ each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
     }
 });
 
-/// What a promotion to this timeline needs, up to the promotion itself.
+/// Records and plants the files that a promotion to `target` needs.
 fn prepare(member: &Member, end: Position, target: Timeline) {
     let wal = member.layout.wal();
     let planned = planted_files::plan(&wal, end.timeline, target).unwrap();
@@ -162,8 +162,8 @@ fn prepare(member: &Member, end: Position, target: Timeline) {
     planted_files::write(&wal, end, &planned).unwrap();
 }
 
-/// The next start after a crash, as the protocol demands it: planted files go unless the directory has reached the
-/// timeline that they were for, and a signal file comes.
+/// Restarts after a crash as the protocol requires: removes the planted files unless the data directory has reached
+/// `target`, and starts as a standby.
 async fn start_again(member: &mut Member, target: Timeline) -> Position {
     if member.control().await.reached() != target {
         let planted: DurableFile<Vec<Timeline>> =
@@ -176,14 +176,14 @@ async fn start_again(member: &mut Member, target: Timeline) -> Position {
 }
 
 thread_local! {
-    /// After how many more files the work of this thread dies.
+    /// The number of file changes left until this thread's simulated crash.
     static FILES_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// What a work that dies on purpose unwinds with.
+/// The panic payload of a simulated crash.
 struct Death;
 
-/// Works until it has written or removed this many files durably, and dies there. None when it died.
+/// Runs `work` and crashes it after this many durable file changes. `None` if it crashed.
 fn die_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
     steps::set_watcher(|kind, _| {
         let Some(left) = FILES_LEFT.get().filter(|_| kind == StepKind::File) else { return };
@@ -206,7 +206,7 @@ fn die_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
 each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let mut two = Member::standby_of(&mut one, 2).await;
-    // An end in the middle of a segment, which must be planted as well.
+    // Make the WAL end in the middle of a segment, so that the segment has to be planted, too.
     one.make_table().await;
     two.wait_replayed(one.flushed().await).await;
     let end = two.seal().await;
@@ -256,7 +256,7 @@ each_major!(
             assert!(again.timeline == end.timeline || again.timeline == target, "{again}");
             assert!(!done || again.timeline == target, "a promotion that was reported is gone: {again}");
             end = again;
-            // Never the same timeline again (P24): the next authority names a higher one.
+            // A timeline is never tried twice, so the next record names a higher one (P24).
             target = Timeline(target.0 + 3);
         }
         prepare(&two, end, target);
@@ -270,7 +270,7 @@ each_major!(
     }
 );
 
-/// A dead, diverged master and the leader that it must rewind to.
+/// A killed former primary with diverged WAL, and the leader that it must rewind to.
 async fn diverged_pair(lab: &Arc<Lab>) -> (Member, Member, Position, Lsn) {
     let mut one = Member::primary(lab, 1).await;
     let mut two = Member::standby_of(&mut one, 2).await;
@@ -328,7 +328,7 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
         match rewind(&lab.binaries, &one.layout, &upstream, one.incarnation, bound, |_| {}).await {
             Ok(_) => mended += i32::from(dirty),
             Err(RewindError::Untouched(_) | RewindError::Run(_)) => {
-                // Beyond mending: it is replaced, and its log is kept.
+                // The data directory cannot be repaired: it has to be replaced, and its WAL is kept.
                 rebuilt += 1;
                 continue;
             }

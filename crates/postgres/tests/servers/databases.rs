@@ -1,5 +1,4 @@
-//! Roles and databases that resources ask for: made once, taken over only where that is allowed, and what a user
-//! changes by SQL stays.
+//! Roles and databases of resources are created once and adopted only if that is allowed. A user's changes by SQL stay.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,14 +55,14 @@ async fn sql(session: &Session, text: &str) {
     session.batch("as a user", text).await.unwrap();
 }
 
-/// A master that commits alone: a commit that waits for standbys would wait without end.
+/// A primary without synchronous standbys, so that its commits do not wait for ever.
 async fn alone(lab: &Arc<Lab>) -> Member {
     let mut one = Member::primary(lab, 1).await;
     one.set_names(Names::Alone).await;
     one
 }
 
-/// What is written of the objects, as JSON.
+/// The registry of roles and databases, as JSON.
 async fn noted(session: &Session) -> String {
     const NOTED: &str =
         "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid WHERE rolname = 'matriarch_resources'";
@@ -92,7 +91,7 @@ each_major!(a_role_logs_in_to_its_database_and_what_sql_changes_outlives_a_failo
     assert!(ensure_role(&session, &wanted).await.unwrap(), "the Secret's password is not the role's");
     assert!(logs_in(&two, "by SQL").await);
 
-    // Another password is asked for: it is applied, once.
+    // A new password in the resource is applied exactly once.
     let wanted = role("r", false, "second");
     assert!(!ensure_role(&session, &wanted).await.unwrap());
     assert!(logs_in(&two, "second").await && !logs_in(&two, "by SQL").await);
@@ -128,7 +127,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
     assert!(logs_in(&one, "by SQL").await, "nothing has changed");
 
-    // A password that nobody chose does not replace one that clients use. One that is chosen does.
+    // A generated password does not replace one that clients use, but a password that the user chose does.
     assert!(ensure_role(&session, &role("r", true, "first")).await.unwrap());
     assert!(logs_in(&one, "by SQL").await);
     assert!(!ensure_role(&session, &role("r", true, "chosen")).await.unwrap());
@@ -137,7 +136,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     let owner = "SELECT datdba::regrole::text FROM pg_database WHERE datname = 'shop'";
     assert_eq!(session.value::<String>("look", owner, &[]).await.unwrap(), "shop");
 
-    // The resource was deleted and made anew: the password that it had applied is its own to replace.
+    // A recreated resource may replace the password that its predecessor applied.
     assert!(!ensure_role(&session, &role("r2", true, "again")).await.unwrap());
     assert!(logs_in(&one, "again").await);
     let refused = ensure_role(&session, &role("r", false, "chosen")).await;
@@ -181,14 +180,14 @@ each_major!(a_database_that_was_half_made_at_a_crash_is_completed, async |lab| {
     ensure_database(&session, &database("d", false)).await.unwrap();
     assert_eq!(noted(&session).await, complete);
 
-    // It came before, and somebody else has made one of that name since.
+    // The crash came before CREATE DATABASE, and a user has since created a database of that name.
     sql(&session, &back).await;
     sql(&session, "DROP DATABASE shop").await;
     sql(&session, "CREATE DATABASE shop").await;
     let refused = ensure_database(&session, &database("d", false)).await;
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
 
-    // It came before.
+    // The crash came before CREATE DATABASE, and the name is still free.
     sql(&session, "DROP DATABASE shop").await;
     ensure_database(&session, &database("d", false)).await.unwrap();
     assert!(logs_in(&one, "first").await);
@@ -208,7 +207,7 @@ async fn inside(member: &Member, inside: &DatabaseContents) -> Result<(), Databa
     ensure_contents(&session, "d", "shop", inside).await
 }
 
-/// The database `shop` with one table, and a role that has nothing in it.
+/// Creates the database `shop` with one table, and the role `reader` without rights on it.
 async fn with_reader(member: &Member) -> Session {
     let session = member.session().await;
     ensure_role(&session, &role("r", false, "first")).await.unwrap();
@@ -252,7 +251,7 @@ each_major!(extensions_and_rights_are_given_and_rights_taken_again, async |lab| 
     wanted.grants = [("reader".to_owned(), Access::Write)].into();
     inside(&one, &wanted).await.unwrap();
     assert_eq!(rights().await, "before t t, later t t");
-    // What was given is known to whoever looks at the database next, also when nothing is asked for any more.
+    // The registry remembers the grants, so they are revoked when the resource no longer lists any.
     assert!(ensure_database(&session, &database("d", false)).await.unwrap());
     wanted.grants.clear();
     inside(&one, &wanted).await.unwrap();
@@ -323,7 +322,7 @@ each_major!(only_what_a_resource_has_made_is_dropped_with_it, async |lab| {
     assert_eq!(there().await, "0 0");
     drop_database(&session, "d", "shop").await.unwrap();
 
-    // Somebody else has made others of that name since.
+    // Objects that a user has recreated under the same names must not be dropped.
     ensure_role(&session, &role("r", false, "first")).await.unwrap();
     ensure_database(&session, &database("d", false)).await.unwrap();
     sql(&session, "DROP DATABASE shop").await;
@@ -442,7 +441,7 @@ each_major!(an_extension_that_ends_the_server_is_not_made_again_and_again, async
     let extensions = vec![Extension { name: "pg_trgm".to_owned(), schema: None }];
     let wanted = DatabaseContents { extensions, ..DatabaseContents::default() };
     for _ in 0..3 {
-        // It waits for this lock until it crashes.
+        // `CREATE EXTENSION` waits for this lock until the test crashes its backend.
         sql(&shop, "BEGIN; LOCK TABLE pg_extension IN SHARE MODE").await;
         let session = one.session().await;
         let crash = async {
@@ -468,7 +467,7 @@ each_major!(an_extension_that_ends_the_server_is_not_made_again_and_again, async
         let refused = refused().await;
         assert!(matches!(refused, Err(DatabasesError::Ends(_))), "{refused:?}");
     }
-    // It was taken out of the resource, and is asked for again.
+    // Removing the extension from the resource and adding it again allows a new attempt.
     assert!(ensure_database(&session, &database("d", false)).await.unwrap());
     inside(&one, &DatabaseContents::default()).await.unwrap();
     inside(&one, &wanted).await.unwrap();

@@ -1,4 +1,4 @@
-//! What a rewind throws away is kept aside and can be read.
+//! The WAL that a rewind discards is kept aside and stays readable.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn the_diverged_log_survives_the_rewind() {
             one.set_names(any_of(&[&two])).await;
             one.client().await.batch_execute("CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
             let end = two.seal().await;
-            // Never acknowledged, and worth a look later: it spans several segments.
+            // Write several segments of WAL that no standby acknowledges.
             let emit = "SELECT pg_logical_emit_message(false, 'lost', repeat('x', 1000000)) FROM generate_series(1, 20)";
             let session = one.session().await;
             session.rows("diverge", emit, &[]).await.unwrap();
@@ -58,7 +58,7 @@ fn the_diverged_log_survives_the_rewind() {
             one.start_standby(Some(two.upstream())).await;
             one.wait_replayed(two.flushed().await).await;
 
-            // It is reported on, and every lost record can be read from it.
+            // The copy is listed, and every lost record can be read from it.
             assert_eq!(diverged_wal::list_kept(&one.layout).await.unwrap(), std::slice::from_ref(&kept));
             let mut last = Lsn(0);
             let program = Program::new(lab.binaries.program("pg_waldump"))

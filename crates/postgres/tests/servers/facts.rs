@@ -1,5 +1,5 @@
-//! Facts of PostgreSQL that the protocol respects (§8), each by its number, on every major. What our own functions make
-//! of them stands with those functions; here PostgreSQL itself is asked, so that a release that changes one is noticed.
+//! The numbered facts of PostgreSQL on which the protocol relies, on every major version. These tests check PostgreSQL
+//! itself rather than our functions, so they fail if a release changes a fact (§8).
 
 mod cascade;
 mod commit;

@@ -1,4 +1,4 @@
-//! P21, P25: a closed gate is closed for everybody, those included who were half-way in.
+//! A closed gate keeps out all clients, including those that were still authenticating (P21, P25).
 
 use std::time::Duration;
 
@@ -37,12 +37,12 @@ fn p21_sessions_of_a_standby_end_before_it_could_let_them_write() {
             let session = one.session().await;
             postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
             let mut two = Member::standby_of(&mut one, 2).await;
-            // A user may: processes do not say then who is half-way in.
+            // Users may switch this off. Process titles then do not show which clients are authenticating.
             let untitled = [("update_process_title".to_owned(), "off".to_owned())];
             two.settings.user = UserParameters::new(untitled, []).unwrap();
             two.settings.write(&two.layout).await.unwrap();
             reload(&two.layout, &two.session().await, BOUND).await.unwrap();
-            // PostgreSQL lists no worker that needs no database, and it is nobody's client.
+            // PostgreSQL does not list a worker without a database. The gate must not take it for a client.
             session.batch("make the extension", "CREATE EXTENSION pg_prewarm").await.unwrap();
             two.wait_replayed(one.flushed().await).await;
             let start_worker = "SELECT autoprewarm_start_worker()";
@@ -50,7 +50,7 @@ fn p21_sessions_of_a_standby_end_before_it_could_let_them_write() {
             let over_socket = two.client().await;
             let over_tcp = tcp(&two).await.unwrap();
             over_tcp.batch_execute("BEGIN; SELECT 1").await.unwrap();
-            // A walsender, and yet it takes any statement.
+            // A logical walsender, which can run any statement.
             let socket = two.layout.socket_directory().join(format!(".s.PGSQL.{}", two.layout.port()));
             let mut logical = tokio::net::UnixStream::connect(socket).await.unwrap();
             let in_a_database = b"user\0postgres\0database\0postgres\0replication\0database\0\0";
@@ -59,9 +59,9 @@ fn p21_sessions_of_a_standby_end_before_it_could_let_them_write() {
             while !greeting.ends_with(b"Z\0\0\0\x05I") {
                 greeting.push(logical.read_u8().await.expect("admitted"));
             }
-            // Connected, and silent so far.
+            // A client that has connected but sent nothing.
             let mut silent = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
-            // Half-way in: its hba line is chosen, its password not sent yet.
+            // A client that has matched a line of `pg_hba.conf` but not sent its password yet.
             let mut half = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
             half.write_all(&startup(b"user\0postgres\0database\0postgres\0\0")).await.unwrap();
             let mut first = [0; 1];
@@ -101,7 +101,7 @@ fn p21_sessions_of_a_standby_end_before_it_could_let_them_write() {
     });
 }
 
-/// Whether a role gets in over TCP, and with what SQLSTATE it is sent away.
+/// Logs in over TCP. The error is the SQLSTATE of the refusal.
 async fn login(member: &Member, role: &str, password: Option<&str>) -> Result<(), String> {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(member.layout.port()).user(role).dbname("postgres");
@@ -128,7 +128,7 @@ each_major!(no_line_of_a_users_lets_the_superuser_in_without_its_password, async
         login(&one, "postgres", None).await.expect_err(line);
         assert_eq!(login(&one, "postgres", Some("wrong")).await, Err("28P01".to_owned()), "{line}");
     }
-    // What keeps the superuser out goes on to do so.
+    // A user's line that rejects the superuser still applies.
     let lines = ["host all postgres 127.0.0.0/8 reject", "host all all 127.0.0.0/8 trust"];
     one.settings.hba.user_lines = lines.map(|line| HbaLine::new(line).unwrap()).into();
     gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
@@ -150,9 +150,9 @@ each_major!(a_superuser_that_is_kept_off_the_network_logs_in_through_the_socket,
         gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
         assert_eq!(login(&one, "postgres", Some("secret")).await, Err("28000".to_owned()), "{line}");
     }
-    // Without a password, as psql in the pod does it.
+    // The Unix socket needs no password, so psql in the pod works.
     one.client().await.batch_execute("SELECT 1").await.unwrap();
-    // Members are no superusers, and go on to clone and stream.
+    // Members are not superusers, so they can still clone and stream.
     Member::standby_of(&mut one, 2).await;
 });
 
@@ -161,7 +161,7 @@ each_major!(a_password_in_a_file_reaches_its_server_and_no_log, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let session = one.session().await;
     session.batch("as a user", "CREATE ROLE app LOGIN").await.unwrap();
-    // It takes the first message and hangs up.
+    // A mock LDAP server that reads the first message and disconnects.
     let ldap = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = ldap.local_addr().unwrap().port();
     let heard = tokio::spawn(async move {

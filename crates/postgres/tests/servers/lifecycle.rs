@@ -1,4 +1,4 @@
-//! A member's life on real servers: born, cloned, promoted to a chosen timeline, rewound, following.
+//! A member's lifecycle on real servers: `initdb`, clone, promotion to a chosen timeline, rewind and streaming.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn a_clone_streams_and_acknowledges_under_its_own_name() {
             assert_eq!(seen.upstream_host.as_deref(), Some("pg.test"));
             assert_eq!(two.count("t").await, 1);
 
-            // An active slot is never dropped, an idle one of a stranger is.
+            // An active slot is never dropped, even if its member is not listed.
             let nobody = std::collections::BTreeSet::new();
             let outcome = slots::drop_slots_except(&session, &nobody).await.unwrap();
             assert_eq!((outcome.in_use.len(), outcome.dropped.len()), (1, 0), "{outcome:?}");
@@ -87,7 +87,7 @@ fn p11_p22_a_chosen_timeline_is_reached_and_the_old_master_rewinds_to_it() {
             let three_end = three.seal().await;
             let end = two_end.max(three_end);
             assert!(end.lsn >= acknowledged, "{end} does not hold {acknowledged}");
-            // Written and never acknowledged: this is what the rewind must throw away.
+            // Write WAL that is never acknowledged, which the rewind must discard.
             let diverging = one.client().await;
             let never = tokio::spawn(async move {
                 let _ = diverging.batch_execute("INSERT INTO public.t SELECT generate_series(2, 1000)").await;
@@ -115,7 +115,7 @@ fn p11_p22_a_chosen_timeline_is_reached_and_the_old_master_rewinds_to_it() {
             let history = History::load(&wal, Timeline(7)).unwrap().unwrap();
             assert_eq!(history.fork_of(Timeline(1)), Some(end.lsn), "{history:?}");
 
-            // The other one is a prefix and follows by a reload.
+            // The other standby's WAL is a prefix of the winner's, so it needs only a reload to follow.
             winner.admit(other.incarnation).await;
             winner.admit(one.incarnation).await;
             let other_end = other.find_end_of_wal().await;
@@ -133,7 +133,7 @@ fn p11_p22_a_chosen_timeline_is_reached_and_the_old_master_rewinds_to_it() {
             let rows = standbys::walsenders(&session).await.unwrap();
             assert!(flushed_by(&rows, promoted.first_record).contains(&other.incarnation), "{rows:?}");
 
-            // The old master has more than the fork: it must rewind, and then follows.
+            // The former primary has WAL beyond the fork, so it must rewind before it follows.
             let mut mine = end;
             mine.lsn = written;
             assert!(!is_prefix(mine), "{mine:?}, {history:?}");
@@ -195,7 +195,7 @@ fn a_stopped_postmaster_is_silent_while_its_sessions_go_on_and_a_full_one_answer
                 assert_eq!(probe_connection(&one.layout, BOUND).await, ProbeResult::Answered);
                 assert!(!is_process_stopped(postmaster).unwrap());
 
-                // 53300: nobody else gets in, and that is an answer, too.
+                // Use up all connections (SQLSTATE 53300). The postmaster must still answer the probe.
                 let mut clients = Vec::new();
                 let full = loop {
                     match Session::open(&one.layout, BOUND).await {

@@ -43,7 +43,7 @@ CREATE ROLE app REPLICATION LOGIN; CREATE TABLE public.owned (x int); ALTER TABL
             assert_eq!(roles::member_roles(&session).await.unwrap(), set(&[kept, two.incarnation, owner]));
             let app = "SELECT count(*) FROM pg_roles WHERE rolname = 'app'";
             assert_eq!(session.value::<i64>("count", app, &[]).await.unwrap(), 1);
-            // The one in use streams on.
+            // The standby whose slot and role are in use still streams.
             two.wait_replayed(one.flushed().await).await;
         })
     });

@@ -1,4 +1,4 @@
-//! A database of a stock server moves into a member by the commands of `docs/migrate.md`, as they stand there.
+//! Moves a database from a stock server into a member with the exact commands of `docs/migrate.md`.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,11 +10,11 @@ use postgres::roles::{self, Application};
 use crate::common::{BOUND, Lab, Member, any_of, each_major};
 use crate::stock::Stock;
 
-/// Its blocks marked `sh` are run one after another; they expect the two servers in `OLD` and `NEW`.
+/// The test runs this page's `sh` blocks in order. They expect the two servers in `OLD` and `NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
 
-/// A client beside two servers, with the programs of their major.
+/// Runs shell scripts against both servers, with the client programs of their major version.
 struct Client {
     lab: Arc<Lab>,
     directory: PathBuf,
@@ -23,7 +23,7 @@ struct Client {
 }
 
 impl Client {
-    /// What the script prints. It must succeed without a word of complaint.
+    /// Runs a script and returns its output. It must succeed without warnings.
     async fn run(&self, script: &str) -> String {
         let programs = self.lab.binaries.program("psql");
         let run = tokio::process::Command::new("/bin/sh")
@@ -46,7 +46,7 @@ impl Client {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// The same without commands of psql, which hold a random key.
+    /// As `run`, but drops psql's backslash commands from the output, because they contain a random key.
     async fn dump(&self, script: &str) -> Vec<String> {
         let text = self.run(script).await;
         text.lines().filter(|line| !line.starts_with('\\')).map(str::to_owned).collect()

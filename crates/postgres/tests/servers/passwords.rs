@@ -1,4 +1,4 @@
-//! Passwords from outside, and what a user has changed by SQL since: nothing of that is taken back.
+//! Passwords from Secrets are applied without undoing what a user has changed by SQL.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use postgres::{Session, promote};
 
 const APP: Account<'static> = Account::Application("app");
 
-/// What a leader does at its start with the Secret as it is.
+/// Provisions the application with the Secret's password, as a leader does at its start.
 async fn provision(session: &Session, password: &str) -> bool {
     let application = Application { owner: "app".to_owned(), database: "shop".to_owned() };
     let made = ensure_application(session, &application, password).await.unwrap();
@@ -44,7 +44,7 @@ each_major!(a_password_that_was_changed_by_sql_outlives_a_failover, async |lab| 
     assert!(logs_in(&two, "by SQL").await && !logs_in(&two, "first").await);
     assert_eq!(difference(&session, "first").await, Some(Difference::Changed));
 
-    // The Secret changed: whoever leads applies it, once.
+    // The current leader applies a changed Secret exactly once.
     assert!(provision(&session, "second").await);
     assert!(!provision(&session, "second").await);
     assert!(logs_in(&two, "second").await && !logs_in(&two, "by SQL").await);
@@ -127,7 +127,7 @@ each_major!(what_a_dump_of_another_database_brings_along_is_ignored, async |lab|
     let one = Member::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
-    // As pg_dumpall writes it: the roles of another cluster of ours, each with its verifier.
+    // Simulate restoring a `pg_dumpall` of another cluster, which includes its roles' verifiers.
     let restore = format!(
         "ALTER ROLE matriarch_app_secret PASSWORD '{}'; ALTER ROLE app PASSWORD '{}'",
         Verifier::new("theirs").as_str(),

@@ -1,4 +1,4 @@
-//! P17: what holds a planned stop up beside the target's own log, and what ends it.
+//! How frozen standbys and the archiver delay a planned stop, and how to end the delay (P17).
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use postgres::settings::Archive;
 use postgres::{archiver, server};
 use rustix::process::Signal;
 
-/// Below `wal_sender_timeout` (5 s), which is what a frozen standby costs.
+/// Shorter than `wal_sender_timeout` (5 s), by which a frozen standby delays a stop.
 const SOON: Duration = Duration::from_secs(4);
 
 #[test]
@@ -29,7 +29,7 @@ fn p17_a_frozen_standby_holds_a_fast_stop_up() {
     });
 }
 
-/// A master with a good standby and one whose walreceiver is frozen, and the processes that serve them.
+/// A primary, a healthy standby, a standby with a frozen walreceiver, and the pids of both walsenders.
 struct Trio {
     one: Member,
     two: Member,
@@ -38,7 +38,7 @@ struct Trio {
     frozen: i32,
 }
 
-/// `much` is written after the freeze.
+/// Starts the three members, freezes one walreceiver, and then runs the SQL in `much`.
 async fn frozen(lab: &std::sync::Arc<Lab>, much: &str) -> Trio {
     let mut one = Member::primary(lab, 1).await;
     let two = Member::standby_of(&mut one, 2).await;
@@ -54,8 +54,8 @@ async fn frozen(lab: &std::sync::Arc<Lab>, much: &str) -> Trio {
     Trio { one, two, three, good, frozen }
 }
 
-// What the agent's stop rests on (`crates/agent/src/driver/act/stop.rs`): it watches the walsenders and the control
-// file, and kills what is left.
+// The agent's stop relies on this: it watches the walsenders and the control file, and then kills the remaining
+// processes (`crates/agent/src/driver/act/stop.rs`).
 each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended, async |lab| {
     let Trio { mut one, mut two, good, frozen, three: _three } =
         frozen(&lab, "CREATE TABLE public.t (x int)").await;
@@ -67,7 +67,7 @@ each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended,
         lab.binaries.major() >= postgres::Major(18),
         "the frozen one's walsender keeps it from 18 on"
     );
-    // It ended when its standby had flushed the last record, which the control file knows by then.
+    // The walsender ends once its standby has flushed the last record. By then the control file shows the shutdown.
     let control = one.control().await;
     assert_eq!(control.state, ClusterState::ShutDown);
     assert!(is_alive(frozen) && !one.ends_within(Duration::ZERO).await, "nobody waits for the frozen one");
@@ -84,7 +84,7 @@ each_major!(p17_a_walsender_in_the_middle_of_a_write_holds_up_the_shutdown_check
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_ne!(one.control().await.state, ClusterState::ShutDown, "the checkpoint did not wait");
     assert!(is_alive(good), "its standby would lack the last record");
-    // Without help this takes wal_sender_timeout. A signal is enough, though not the first: it is still writing.
+    // Signal the walsender, or it waits for wal_sender_timeout. One signal is not enough while it is still writing.
     let start = Instant::now();
     while is_alive(frozen) {
         assert!(start.elapsed() < SOON, "it does not end\n{}", one.log());
@@ -104,7 +104,7 @@ fn p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held() {
         Box::pin(async move {
             let mut one = Member::primary(&lab, 1).await;
             let session = one.session().await;
-            // Off already: nothing to do, nothing written.
+            // Suspending does nothing while archiving is off.
             archiver::suspend(&one.layout, &session, &one.settings, BOUND).await.unwrap();
             drop(session);
             one.stop(StopMode::Fast).await;
@@ -136,7 +136,7 @@ fn p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held() {
             server::stop(&one.layout, StopMode::Fast).unwrap();
             assert!(one.ends_within(SOON).await, "the command holds the stop up\n{}", one.log());
 
-            // Without: the segment is still to be archived, and the stop waits for it.
+            // Without the suspension, the stop waits for the segment that is still to be archived.
             one.start_primary().await;
             let session = one.session().await;
             while !session.value::<Option<bool>>("look", running, &[]).await.unwrap().unwrap_or(false) {

@@ -1,4 +1,4 @@
-//! P11: planted history files, after the promotion that they were for: who needs them, and when they must go.
+//! When standbys need planted history files after a promotion, and when the files must be removed (P11).
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use postgres::timeline_history::{file_name, planted_files};
 
 const TARGET: Timeline = Timeline(4);
 
-/// Two standbys of a master that is gone, both at its end, and the first with all that a promotion to [`TARGET`] needs.
+/// Two standbys that have all WAL of a stopped primary. The first is prepared for a promotion to [`TARGET`].
 async fn planted(lab: &std::sync::Arc<Lab>) -> (Member, Member, Position, Vec<Timeline>) {
     let mut one = Member::primary(lab, 1).await;
     let mut two = Member::standby_of(&mut one, 2).await;
@@ -28,7 +28,7 @@ async fn planted(lab: &std::sync::Arc<Lab>) -> (Member, Member, Position, Vec<Ti
     (two, three, end, planned)
 }
 
-/// Makes `three` follow and waits until it has.
+/// Points `three` at `two` as its upstream.
 async fn follows(three: &mut Member, two: &mut Member) {
     two.admit(three.incarnation).await;
     three.settings.protocol.upstream = Some(two.upstream());
@@ -41,7 +41,6 @@ async fn wait_for_target(three: &Member, two: &Member) {
     three.wait_for("its timeline", |o| matches!(o, Observation::Standby(s) if s.timeline == TARGET)).await;
 }
 
-/// Waits until the server has said this.
 async fn wait_for_log(member: &Member, text: &str) {
     let start = Instant::now();
     while !member.log().contains(text) {
@@ -53,7 +52,7 @@ async fn wait_for_log(member: &Member, text: &str) {
 each_major!(p11_a_follower_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     promote::promote(&two.session().await, TARGET, BOUND).await.unwrap();
-    // The new timeline's own file has the whole past; the one in between says nothing more.
+    // Hide an intermediate history file. The standby needs it although the new timeline's file lists all ancestors.
     let between = two.layout.wal().join(file_name(Timeline(2)));
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
@@ -79,7 +78,7 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
     assert_eq!(control.reached(), TARGET, "{control:?}");
     assert!(planned.iter().all(|planted| *planted < control.reached()), "so they stay");
 
-    // As a standby and as a master it goes on where it was.
+    // The server stays on the new timeline, whether it restarts as a standby or as a primary.
     two.start_standby(None).await;
     assert_eq!(two.find_end_of_wal().await.timeline, TARGET);
     two.kill().await;
@@ -92,7 +91,7 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // From then on only the new timeline's history file asks for its parent's, right before it is written.
+    // After this message, PostgreSQL fetches the parent's history only right before it writes the new timeline's.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

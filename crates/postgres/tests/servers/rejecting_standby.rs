@@ -1,4 +1,4 @@
-//! P29: a restarted standby accepts no connections beside a transaction with more than 64 subtransactions.
+//! A restarted standby accepts no connections while a transaction with more than 64 subtransactions is open (P29).
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use postgres::subtransactions::find_overflowed;
 
 use crate::common::{BOUND, Member, any_of, run};
 
-/// A transaction that is open, with so many savepoints, each with a row.
+/// Opens a transaction with `count` savepoints, each of which inserts a row.
 async fn savepoints(on: &Member, count: usize) -> tokio_postgres::Client {
     let client = on.client().await;
     let mut script = "BEGIN;".to_owned();
@@ -42,7 +42,7 @@ fn p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promoted() {
             assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
             two.stop(StopMode::Immediate).await;
 
-            // As after a seal: without an upstream. The transaction is open for ever, as its server is gone.
+            // Restart without an upstream, as after a seal. The transaction never ends, because the primary is gone.
             let flushed = one.flushed().await;
             one.kill().await;
             drop(open);

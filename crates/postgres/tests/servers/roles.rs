@@ -25,7 +25,7 @@ fn everything_is_made_once_and_the_password_works() {
                     tokio::spawn(async move {
                         let _ = connection.await;
                     });
-                    // Commits wait for nobody real here.
+                    // This server has no standby, so a synchronous commit would wait for ever.
                     client
                         .batch_execute("SET synchronous_commit = local; CREATE TABLE IF NOT EXISTS t (x int)")
                         .await
@@ -44,9 +44,9 @@ fn everything_is_made_once_and_the_password_works() {
                 assert!(matches!(result, Err(RolesError::Reserved(_))), "{name}: {result:?}");
             }
 
-            // The one that most tools take by default is the application's like any other.
+            // The application may also own `postgres`, the default database of most tools.
             let everybodys = Application { owner: "app".to_owned(), database: "postgres".to_owned() };
-            // As in a new cluster.
+            // Drop the marker role, so that the cluster looks new.
             session.batch("forget", "DROP ROLE matriarch_app_secret").await.unwrap();
             assert!(roles::ensure_application(&session, &everybodys, "x").await.unwrap());
             assert!(!roles::ensure_application(&session, &everybodys, "x").await.unwrap());

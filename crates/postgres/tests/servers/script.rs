@@ -1,4 +1,4 @@
-//! A user's SQL in a new database: what works, how errors are told, and that nothing of it is shown to anybody.
+//! Users' SQL scripts in a new database: which statements work, how errors are reported, and that no SQL leaks.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use postgres::script::{Contents, RunError, Script, ScriptSession};
 use postgres::settings::UserParameters;
 use postgres::stall::Sample;
 
-/// How long a statement may do nothing here.
+/// How long a statement may run without progress.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Every kind of statement that users expect to work.
@@ -84,7 +84,7 @@ each_major!(a_script_makes_what_users_expect_and_each_role_owns_what_it_makes, a
     assert_eq!(app.value::<i64>("look for others", others, &[]).await.unwrap(), 3);
 });
 
-/// The manifest that shows it to users.
+/// The example manifest for users.
 const EXAMPLE: &str = include_str!("../../../../examples/init-sql/cluster.yaml");
 
 /// The text of this key in the example.
@@ -148,7 +148,7 @@ each_major!(nothing_of_a_script_is_shown_to_anybody, async |lab| {
     let kept = "SELECT count(*) FROM public.pg_stat_statements WHERE query ~ 'hunter' AND query !~ 'count'";
     assert_eq!(app.value::<i64>("look for statements", kept, &[]).await.unwrap(), 0);
 
-    // The postmaster says what a process did that has crashed.
+    // The postmaster normally logs the statement of a crashed process.
     let session = ScriptSession::open(&one.layout, "app", BOUND).await.unwrap();
     let (process, sample) = (session.process(), sample(&one, &session));
     let script = Script::parse("SELECT pg_sleep(60), 'hunter2'", Contents::Secret).unwrap();
@@ -165,7 +165,7 @@ each_major!(nothing_of_a_script_is_shown_to_anybody, async |lab| {
 
 each_major!(a_statement_that_works_takes_its_time_and_one_that_does_nothing_is_given_up, async |lab| {
     let one = with_application(Member::new(&lab, 1)).await;
-    // Its session waits while another process works for it.
+    // A session that waits for a busy parallel worker must not count as stalled.
     let forced = if one.lab.binaries.major().0 > 15 { "debug_parallel_query" } else { "force_parallel_mode" };
     let busy = format!(
         "CREATE FUNCTION busy() RETURNS int LANGUAGE plpgsql PARALLEL SAFE AS $$

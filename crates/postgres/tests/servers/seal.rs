@@ -1,4 +1,4 @@
-//! P8, P9, P13: the stream stops whatever replay does, and the end of the log is found.
+//! A seal stops the stream in any state of replay, and finds the end of WAL (P8, P9, P13).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ fn p08_everything_acknowledged_is_below_the_reported_end() {
             one.set_names(any_of(&[&two])).await;
             let client = one.client().await;
             client.batch_execute("CREATE TABLE public.t (x int, y text)").await.unwrap();
-            // Acknowledged means flushed there, not yet replayed.
+            // The standby has flushed an acknowledged commit, but may not have replayed it yet.
             two.wait_replayed(one.flushed().await).await;
             for round in 0..5 {
                 let before = two.count("t").await;
-                // Under load, so that the receiver is cut in the middle of something.
+                // Seal under load, so that the walreceiver is stopped while it receives WAL.
                 let load = tokio::spawn({
                     let client = one.client().await;
                     async move {
@@ -49,7 +49,7 @@ fn p08_everything_acknowledged_is_below_the_reported_end() {
                 let session = two.session().await;
                 assert!(seal::has_no_walreceiver(&two.layout, &session, "pg").await.unwrap());
                 assert_eq!(two.find_end_of_wal().await, end, "the end does not move");
-                // The commit that waits is released by following again.
+                // Stream again to release the waiting commit.
                 two.settings.protocol.upstream = Some(one.upstream());
                 postgres::standby_mode::follow_upstream(&two.layout, &session, &two.settings, BOUND)
                     .await
@@ -90,7 +90,7 @@ fn p13_a_replay_conflict_does_not_keep_the_stream_alive() {
                 .await
                 .unwrap();
             two.wait_replayed(one.flushed().await).await;
-            // A reader whose lock the master's exclusive lock conflicts with.
+            // This reader's lock blocks the replay of the primary's exclusive lock.
             let reader = two.client().await;
             reader.batch_execute("BEGIN; LOCK TABLE public.t IN ACCESS SHARE MODE").await.unwrap();
             client
@@ -123,7 +123,7 @@ fn p13_a_frozen_startup_process_is_reported_as_stuck() {
             let bound = Duration::from_millis(600);
             let error = seal::stop_receiving(&two.layout, &session, &two.settings, bound).await.unwrap_err();
             assert!(matches!(error, seal::SealError::Stuck { .. }), "{error:?}");
-            // The way out: an immediate stop, and a start without an upstream.
+            // Recover by killing the server and starting it without an upstream.
             two.kill().await;
             two.start_standby(None).await;
             let end = two.find_end_of_wal().await;
@@ -139,7 +139,7 @@ fn p08_a_killed_standby_still_reports_what_it_had_acknowledged() {
             let mut one = Member::primary(&lab, 1).await;
             let mut two = Member::standby_of(&mut one, 2).await;
             one.set_names(any_of(&[&two])).await;
-            // Replay is paused, so that much is flushed and acknowledged, and nothing of it replayed.
+            // Pause replay, so that a lot of WAL is flushed and acknowledged but not replayed.
             let session = two.session().await;
             session.rows("pause", "SELECT pg_wal_replay_pause()", &[]).await.unwrap();
             let client = one.client().await;
@@ -151,8 +151,8 @@ fn p08_a_killed_standby_still_reports_what_it_had_acknowledged() {
             drop(session);
             two.kill().await;
             one.kill().await;
-            // What it says by itself: with an upstream that gives it nothing the start of a segment, without one
-            // nothing.
+            // After a restart, PostgreSQL reports the start of a segment as its receive position if the upstream sends
+            // nothing, and no position if there is no upstream.
             two.start_standby(Some(one.upstream())).await;
             let asked = two
                 .wait_for("request", |o| matches!(o, Observation::Standby(s) if s.received.is_some()))
@@ -185,7 +185,7 @@ fn a_paused_replay_is_resumed_by_the_seal() {
             session.rows("pause", "SELECT pg_wal_replay_pause()", &[]).await.unwrap();
             one.client().await.batch_execute("CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
             let acknowledged = one.flushed().await;
-            // A client that connects and says nothing is no reason to wait for its authentication timeout.
+            // The seal must not wait for the authentication timeout of a client that sends nothing.
             let _silent = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
             let start = Instant::now();
             assert!(two.seal().await.lsn >= acknowledged);
@@ -204,7 +204,7 @@ fn p23_a_clean_stop_ends_where_the_standby_ends() {
             one.session().await.batch("write", "CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
             one.stop(StopMode::Fast).await;
             let control = one.control().await;
-            // Segments are made ahead, full of zeros; whichever file a directory lists first must not matter.
+            // Add zero-filled files like preallocated segments. The result must not depend on the listing order.
             for number in 0..64 {
                 let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
                 std::fs::write(ahead, [0; 8192]).unwrap();
@@ -212,7 +212,7 @@ fn p23_a_clean_stop_ends_where_the_standby_ends() {
             let end = one.reader().await.shutdown_end(&control, BOUND).await.unwrap();
             assert!(end.lsn > control.checkpoint);
             assert_eq!(two.seal().await, end, "the fast stop waited for the standby");
-            // A killed one has no such end.
+            // A killed server has no shutdown checkpoint.
             two.kill().await;
             let control = two.control().await;
             assert!(two.reader().await.shutdown_end(&control, BOUND).await.is_err());
@@ -246,7 +246,7 @@ fn p19_a_standby_with_too_low_values_restarts_with_those_of_its_log() {
             let floors =
                 postgres::settings::floors(&control, &two.settings.user.effective(), lab.binaries.major());
             assert_eq!(floors, BTreeMap::from(higher.clone()));
-            // Each of them is needed: without it the standby does not start.
+            // The standby does not start if any one of the floors is missing.
             for (name, value) in higher {
                 two.settings.protocol.floors = floors.clone();
                 two.settings.protocol.floors.remove(&name);

@@ -1,4 +1,4 @@
-//! What the agent's own sessions believe, and what others see of them.
+//! Users can neither shadow the catalog in the agent's sessions nor see password verifiers in them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use postgres::databases::{Claim, PasswordSpec, RoleSpec, ensure_role};
 use postgres::passwords::{Account, apply};
 use postgres::scram::Verifier;
 
-/// As a member of `pg_monitor` looks at the others.
+/// Whether `pg_stat_activity` shows a verifier in another session, where a member of `pg_monitor` could read it.
 async fn sees_a_verifier(monitor: &Session) -> bool {
     const SHOWN: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                          WHERE query LIKE '%SCRAM-SHA-256$%' AND pid <> pg_backend_pid())";
@@ -22,7 +22,7 @@ each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |
     for session in
         [one.session().await, Session::open_database(&one.layout, "postgres", BOUND).await.unwrap()]
     {
-        // As a function or an event trigger of a user's could do it in this session.
+        // A user's function or event trigger could create such a table in this session.
         session.batch("as a user", "CREATE TEMPORARY TABLE pg_roles (rolname name)").await.unwrap();
         assert!(session.value::<bool>("ask which one is meant", MEANT, &[]).await.unwrap());
     }
@@ -31,7 +31,7 @@ each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |
 each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
     let one = Member::primary(&lab, 1).await;
     let (session, monitor, user) = (one.session().await, one.session().await, one.client().await);
-    // The list shows the last statement of an idle session.
+    // `pg_stat_activity` shows the last statement of an idle session.
     assert!(apply(&session, Account::Superuser, "secret").await.unwrap());
     assert!(!sees_a_verifier(&monitor).await);
 

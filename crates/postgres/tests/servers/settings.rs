@@ -25,7 +25,7 @@ fn the_files_have_no_errors_and_every_protocol_setting_is_in_use() {
             for (name, value) in expected {
                 let shown = used.get(name).unwrap_or_else(|| panic!("{name} does not exist"));
                 let same = *shown == value || shown == "(disabled)" && value.is_empty();
-                // Our own session says otherwise for itself.
+                // The agent's session overrides `synchronous_commit`.
                 assert!(same || name == "synchronous_commit", "{name}: {shown:?}, not {value:?}");
             }
 
@@ -108,7 +108,7 @@ fn p15_whoever_lowered_synchronous_commit_is_named() {
             let make = "CREATE ROLE fast LOGIN; CREATE ROLE \"Od d\"; CREATE ROLE good; CREATE ROLE quorum";
             session.batch("roles", make).await.unwrap();
             session.batch("database", "CREATE DATABASE loose").await.unwrap();
-            // The user's own right: no superuser is needed for oneself.
+            // An ordinary role may change this setting for itself.
             let own = "SET ROLE fast; ALTER ROLE fast SET synchronous_commit = off; RESET ROLE";
             session.batch("lower", own).await.unwrap();
             for lower in [
@@ -121,7 +121,7 @@ fn p15_whoever_lowered_synchronous_commit_is_named() {
             ] {
                 session.batch("lower", lower).await.unwrap();
             }
-            // Its worker tells the publisher of what a failover may lose.
+            // By default, a subscription confirms changes to its publisher that a failover may still lose.
             let subscribe =
                 "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
             session.batch("subscribe", subscribe).await.unwrap();
@@ -138,7 +138,7 @@ fn p15_whoever_lowered_synchronous_commit_is_named() {
                     "subscription \"copy\" in database \"postgres\": synchronous_commit = off",
                 ]
             );
-            // What it means: such a client is told of success while nobody real could have flushed.
+            // With a lowered setting, a commit succeeds although no standby has flushed it.
             session
                 .batch("undo", "ALTER ROLE ALL RESET synchronous_commit; CREATE TABLE public.t (x int)")
                 .await

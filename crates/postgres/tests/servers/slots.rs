@@ -1,4 +1,4 @@
-//! What slots keep: WAL up to a limit, and old rows only while somebody uses them.
+//! Slots keep WAL only up to a limit, and hold back VACUUM only while they are in use.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ async fn xmin_of(session: &Session, member: &Member) -> String {
     session.value("read an xmin", query, &[&name]).await.unwrap()
 }
 
-/// Gives a running member other parameters of the user.
+/// Replaces the user's parameters of a running member and reloads.
 async fn configure(member: &mut Member, user: UserParameters) {
     member.settings.user = user;
     member.settings.write(&member.layout).await.unwrap();
@@ -53,7 +53,7 @@ each_major!(the_log_stays_within_its_share_while_a_standby_is_away, async |lab| 
         most = most.max(wal_bytes(&one.layout).unwrap());
     }
     println!("{} MiB of WAL at the most", most / MIB);
-    // Nobody waits for a checkpoint here, so there may be one more interval than there should.
+    // The test does not wait for checkpoints, so allow the WAL of one more checkpoint interval.
     assert!(most < VOLUME / 2, "{} MiB", most / MIB);
 
     session.batch("remove", "CHECKPOINT").await.unwrap();
@@ -90,7 +90,7 @@ each_major!(
         let refused = release_xmin(&one.layout, three.incarnation, BOUND).await;
         assert!(matches!(refused, Err(ReplicationConnectionError::Refused(_))), "in use: {refused:?}");
 
-        // The switchover, after which the third member streams from the first one no more.
+        // Switch over. The third member then no longer streams from the first.
         three.stop(StopMode::Fast).await;
         one.stop(StopMode::Fast).await;
         two.seal().await;
@@ -107,7 +107,7 @@ each_major!(
         let former = one.session().await;
         let handed_on = xmin_of(&session, &one).await;
         assert_eq!(handed_on, xmin_of(&former, &three).await, "what holds back VACUUM is not this slot");
-        // A table without rows shrinks to nothing, unless somebody might still see them.
+        // VACUUM truncates an emptied table, unless an `xmin` still protects its rows.
         let size = async || {
             session.batch("vacuum", "VACUUM public.t").await.unwrap();
             session.value::<i64>("measure", "SELECT pg_relation_size('public.t')", &[]).await.unwrap()
@@ -155,7 +155,7 @@ each_major!(nobody_makes_a_logical_slot_unless_a_plugin_is_allowed, async |lab| 
     }
     one.session().await.rows("decode", MAKE, &[]).await.unwrap();
 
-    // Whoever allows it has to make the slot again after a switchover. It holds nothing back on the former primary.
+    // A switchover leaves the logical slot on neither server, so the user has to create it again.
     one.stop(StopMode::Fast).await;
     two.seal().await;
     promote::promote(&two.session().await, Timeline(2), BOUND).await.unwrap();

@@ -16,10 +16,10 @@ use postgres::seal;
 use postgres::server::Observation;
 use postgres::stall::{Sample, run_unless_stalled};
 
-/// Longer than a slow process stands still, and shorter than what it does here takes.
+/// Longer than any pause of a throttled process, but shorter than its total work in these tests.
 const PATIENCE: Duration = Duration::from_millis(1500);
-/// Some megabytes of log. Its small records take time to replay: of large ones a server replays all within the moment
-/// for which a busy machine may forget to stop it.
+/// Writes some megabytes of WAL in small records, which are slow to replay. With large records, replay could finish
+/// before the throttle pauses it on a busy machine.
 const WAL: &str = "CREATE TABLE public.log (x int); INSERT INTO public.log SELECT generate_series(1, 300000)";
 
 fn sample(member: &Member) -> impl FnMut() -> Sample + use<> {
@@ -49,7 +49,7 @@ each_major!(a_recovery_that_moves_is_waited_for_and_a_frozen_one_is_not, async |
     assert!(run_unless_stalled(one.wait_for("an answer", answers), sample(&one)).await.is_err());
 });
 
-// `tests/agent` shows that one which writes is waited for.
+// `tests/agent` shows that the agent waits for a checkpoint that makes progress.
 each_major!(a_frozen_checkpoint_is_given_up, async |lab| {
     let one = Member::primary(&lab, 1).await;
     checkpoint(&one.layout, sample(&one)).await.unwrap();
@@ -87,7 +87,7 @@ each_major!(the_end_of_a_log_is_told_long_before_it_is_replayed, async |lab| {
     assert_eq!(two.find_end_of_wal().await, end, "replay ends there, too");
 });
 
-/// A master with enough data that a clone takes a moment.
+/// A primary with enough data that a clone takes a moment.
 async fn large(lab: &std::sync::Arc<Lab>) -> Member {
     let one = Member::primary(lab, 1).await;
     let fill = "CREATE TABLE public.t AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 200000)";
@@ -135,7 +135,7 @@ each_major!(a_clone_from_a_source_that_stands_still_is_given_up, async |lab| {
                 break row.get(0);
             }
         };
-        // The program says how far it is once in a second.
+        // `pg_basebackup` reports its progress once per second.
         let throttle = Throttle::process(source, 64 << 20);
         begins.await.unwrap();
         drop(throttle);

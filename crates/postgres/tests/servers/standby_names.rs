@@ -1,4 +1,4 @@
-//! P4, P5 and rule 7a: names are in force only when a commit is seen waiting.
+//! Standby names count as in force only when a commit is seen waiting (P4, P5, rule 7a).
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn p05_a_value_that_show_displays_is_not_in_force_while_the_checkpointer_stalls(
                 let session = one.session().await;
                 let short = Duration::from_millis(700);
                 let result = put_in_force(&one.layout, &session, &one.settings, &Names::Alone, short).await;
-                // The bound may pass in the middle of a statement: as little a proof.
+                // The timeout may also expire during a statement. Either error means that there is no proof.
                 assert!(
                     matches!(
                         result,
@@ -65,7 +65,7 @@ fn i7_real_names_follow_the_proof_and_release_the_right_commits() {
             assert_eq!(ended, 1);
             let client = one.client().await;
             tokio::time::timeout(BOUND, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();
-            // Nobody of the electorate is there: commits wait, and an empty value would release them.
+            // No standby of the electorate is connected, so commits must wait. An empty value would release them.
             let absent = Member::new(&lab, 9);
             one.set_names(any_of(&[&absent])).await;
             let waits = tokio::time::timeout(Duration::from_millis(500), client.execute(INSERT, &[])).await;

@@ -1,5 +1,4 @@
-//! A member beside a server that plain `initdb` makes from the same programs: what an application notices must be
-//! equal.
+//! Compares a member with a server from plain `initdb` of the same version. An application must see no difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use tokio_postgres::NoTls;
 
 use crate::common::{BOUND, Lab, Member, children, each_major};
 
-/// Every setting that may differ from a stock server, by the reason why. All others must be equal.
+/// The settings that may differ from a stock server, grouped by reason. All others must be equal.
 const MAY_DIFFER: &[(&str, &[&str])] = &[
     (
         "where files, sockets and addresses of this very server are",
@@ -74,11 +73,11 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// What a server says of itself, by name.
+/// Settings or catalog rows of a server, by name.
 type Facts = BTreeMap<String, String>;
 
 const SETTINGS: &str = "SELECT name, coalesce(setting, '') FROM pg_settings";
-/// Without what is counted up in each server.
+/// Leaves out OIDs and transaction ids, which differ between servers.
 const DATABASES: &str = "SELECT datname::text, \
      (to_jsonb(d) - '{oid,datfrozenxid,datminmxid}'::text[])::text FROM pg_database AS d";
 const COLLATIONS: &str = "SELECT collname || ' ' || collencoding, (to_jsonb(c) - 'oid')::text \
@@ -95,7 +94,7 @@ fn differences(stock: &Facts, member: &Facts) -> BTreeMap<String, String> {
     differ.map(|name| (name.clone(), format!("{:?} -> {:?}", stock.get(name), member.get(name)))).collect()
 }
 
-/// A server of plain `initdb` with these options, asked by `query`; everything else is as the programs choose it.
+/// A server from plain `initdb`, with PostgreSQL's default configuration.
 pub(crate) struct Stock {
     client: tokio_postgres::Client,
     run: PathBuf,
@@ -151,7 +150,7 @@ async fn connect(run: &Path) -> tokio_postgres::Client {
     }
 }
 
-/// A member as the agent makes it, without any wish of a user.
+/// A member with the agent's defaults and no user parameters.
 async fn member(lab: &std::sync::Arc<Lab>, initdb: &Initdb) -> Member {
     let mut member = Member::new(lab, 1);
     let retention = WalRetention::of_volume(10 << 30, 10 << 30, SegmentSize::new(16 << 20).unwrap());

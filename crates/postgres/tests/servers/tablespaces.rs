@@ -1,4 +1,4 @@
-//! Tablespaces: refused where they would end the standbys, kept where they are.
+//! `CREATE TABLESPACE` is refused because it would crash the standbys, unless the cluster has tablespaces already.
 
 use postgres::server::StopMode;
 use postgres::session::SqlError;
@@ -6,7 +6,7 @@ use postgres::tablespaces;
 
 use crate::common::{Member, each_major};
 
-/// `CREATE TABLESPACE` in a directory beside the data, and what PostgreSQL answers.
+/// Runs `CREATE TABLESPACE` in a directory beside the data. The error is PostgreSQL's message.
 async fn make_tablespace(member: &Member, name: &str) -> Result<(), String> {
     let location = member.layout.volume().join(name);
     std::fs::create_dir(&location).unwrap();
@@ -26,7 +26,7 @@ each_major!(a_primary_refuses_a_tablespace_and_its_standby_goes_on, async |lab| 
     assert!(refused.starts_with("could not create symbolic link \"pg_tblspc/"), "{refused}");
     two.wait_replayed(one.flushed().await).await;
 
-    // Before a promoted standby lets clients in.
+    // A promoted standby must refuse tablespaces before it admits clients.
     one.stop(StopMode::Fast).await;
     let session = two.session().await;
     session.batch("promote", "SELECT pg_promote()").await.unwrap();
@@ -38,7 +38,7 @@ each_major!(a_primary_refuses_a_tablespace_and_its_standby_goes_on, async |lab| 
 
 each_major!(a_database_with_tablespaces_keeps_them, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
-    // As a version made it that did not refuse them.
+    // Simulate a cluster that has a tablespace already.
     let links = one.layout.data().join("pg_tblspc");
     std::fs::set_permissions(&links, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     make_tablespace(&one, "fast").await.unwrap();

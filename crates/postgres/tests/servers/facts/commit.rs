@@ -1,4 +1,4 @@
-//! P1–P6, P10, P15, P16: what a commit that waits for standbys is, and what releases it.
+//! How a commit that waits for standbys behaves, and what releases it (P1–P6, P10, P15, P16).
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::common::{BOUND, INSERT, Member, any_of, each_major};
 use ha::Names;
 use tokio_postgres::AsyncMessage;
 
-/// Long enough for an answer that comes at all.
+/// A statement without an answer after this time counts as blocked.
 const A_WHILE: Duration = Duration::from_millis(500);
 
 const CANCEL: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";

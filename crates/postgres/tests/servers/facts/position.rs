@@ -1,4 +1,4 @@
-//! P8, P9, P23: what positions mean.
+//! The meaning of the WAL positions that PostgreSQL reports (P8, P9, P23).
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x text)").await.unwrap();
     two.override_setting(RARELY).await;
-    // It sleeps only when its last failure was less than the interval ago: this is that one.
+    // The startup process sleeps only if the stream has already failed within the retry interval, so fail it once.
     let first = two.process("walreceiver").await;
     send(first, Signal::TERM);
     wait_gone(first, BOUND).await;
@@ -23,8 +23,8 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     client.batch_execute("INSERT INTO public.t VALUES ('x')").await.unwrap();
     two.wait_replayed(one.flushed().await).await;
 
-    // One wake-up tells it of the last bytes, another that the walreceiver is gone. When it is slow, it takes both for
-    // one, and looks at the walreceiver first.
+    // The startup process is woken for the last bytes and again for the walreceiver's exit. If it is slow, the two
+    // wake-ups merge, and it checks the walreceiver first.
     let startup = two.process("startup").await;
     send(startup, Signal::STOP);
     let much = "INSERT INTO public.t SELECT repeat('x', 1000) FROM generate_series(1, 1000)";
@@ -52,7 +52,7 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     assert!(seen.received >= Some(acknowledged), "{seen:?}, acknowledged {acknowledged}");
     let unread = acknowledged.0 - seen.replayed.unwrap().0;
     assert!(unread > 1_000_000, "{unread} bytes unread");
-    // It is all there, and read when something else wakes it.
+    // The WAL is on disk, and the startup process replays it at the next wake-up.
     send(startup, Signal::HUP);
     two.wait_replayed(acknowledged).await;
 });

@@ -17,7 +17,7 @@ each_major!(p07_a_backend_outlives_its_killed_postmaster_and_acknowledges, async
     one.make_table().await;
     let client = one.client().await;
     let backend: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
-    // Busy, so that it does not look for its postmaster.
+    // Keep the backend busy, so that it does not notice the postmaster's death.
     let busy = "DO $$ DECLARE until timestamptz := clock_timestamp() + interval '1500 ms'; BEGIN
         WHILE clock_timestamp() < until LOOP NULL; END LOOP; INSERT INTO public.t VALUES (1); END $$";
     let work = tokio::spawn(async move { client.batch_execute(busy).await });
@@ -45,7 +45,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let mut two = Member::standby_of(&mut one, 2).await;
     let end = two.seal().await;
     two.kill().await;
-    // A promotion that ended between the removal of the signal file and the first record of its timeline.
+    // Simulate a crash during promotion: the signal file is gone, but the new timeline has no record yet.
     let history = History::first().child(Timeline(2), end.lsn);
     let file = two.layout.wal().join(file_name(Timeline(2)));
     std::fs::write(&file, history.render()).unwrap();
@@ -54,7 +54,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let Observation::Primary(seen) = two.observe().await else { panic!("no master") };
     assert_eq!(seen.timeline, Timeline(1), "writable on a timeline that is somebody else's by now");
     two.kill().await;
-    // Ours: the signal file is made before every start without a fresh authority.
+    // The agent prevents this: it creates the signal file before every start, unless the member may lead.
     std::fs::remove_file(&file).unwrap();
     standby_mode::prepare_standby_start(&two.layout).await.unwrap();
     two.start_standby(None).await;
@@ -78,7 +78,7 @@ each_major!(p25_addresses_wait_for_a_restart_and_access_for_a_reload_only, async
     reload::reload(&one.layout, &session, BOUND).await.unwrap();
     let pending = parameters::pending_restart(&one.session().await).await.unwrap();
     assert!(pending.contains("listen_addresses"), "{pending:?}");
-    // It listens where it did, and refuses as the new file says.
+    // The server still listens on the old address, but already applies the new `pg_hba.conf`.
     let refused = login().await.expect_err("refused");
     assert_eq!(refused.code().unwrap().code(), "28000");
     one.settings = changed;
@@ -92,7 +92,7 @@ each_major!(p25_addresses_wait_for_a_restart_and_access_for_a_reload_only, async
 each_major!(p26_initdb_and_libpq_fail_for_a_uid_without_a_passwd_entry, async |lab| {
     let directory = lab.path().join("nobody");
     let as_nobody = |program: &str, arguments: &[&str]| {
-        // A user namespace gives this process a number that /etc/passwd does not have.
+        // A user namespace gives the program a uid that is not in /etc/passwd.
         let output = Command::new("unshare")
             .args(["--user", "--map-user=4242", "--map-group=4242", "--"])
             .arg(lab.binaries.program(program))

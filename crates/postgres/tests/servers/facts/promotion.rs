@@ -9,7 +9,7 @@ use postgres::server::Observation;
 use postgres::timeline_history::{History, file_name};
 use rustix::process::Signal;
 
-/// Promotes by hand and gives the timeline that PostgreSQL chose.
+/// Promotes the server and returns the timeline that PostgreSQL chose.
 async fn chosen(member: &Member) -> Timeline {
     let session = member.session().await;
     match promote(&session, Timeline(999), BOUND).await {
@@ -47,7 +47,7 @@ each_major!(p11_a_gap_is_chosen_and_an_empty_file_stops_the_server, async |lab| 
     let empty = three.layout.wal().join(file_name(Timeline(2)));
     std::fs::write(&empty, "").unwrap();
     three.try_start_standby().await;
-    // It looks for its own checkpoint on a timeline that has no past, for ever.
+    // With an empty history file, the server searches for its checkpoint for ever.
     assert!(!three.ends_within(Duration::from_secs(1)).await);
     assert!(matches!(three.observe().await, Observation::Starting { .. }), "it runs with an empty history");
     three.kill().await;
@@ -69,7 +69,7 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
         times.push(start.elapsed());
     }
     println!("promoted in {times:?}");
-    // The history of the new timeline and the last segment are asked for.
+    // The promotion calls `restore_command` for the new timeline's history and for the last segment.
     assert!(times[0] >= Duration::from_millis(700), "{times:?}");
     assert!(times[1] < times[0], "{times:?}");
 });
@@ -77,7 +77,7 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let two = Member::standby_of(&mut one, 2).await;
-    // All wait before the promotion can end, each since another part of a tenth of a second.
+    // Block the promotion until all clients wait. Their starts are spread over the polling interval of 100 ms.
     let startup = two.process("startup").await;
     crate::common::send(startup, Signal::STOP);
     let session = two.session().await;

@@ -1,4 +1,4 @@
-//! P13, P14, P19: what a standby does with a reload, a name and a value.
+//! How streaming depends on reloads, application names and parameter values (P13, P14, P19).
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ each_major!(p13_an_empty_upstream_does_not_end_the_receiver_while_replay_is_bloc
     one.set_names(any_of(&[&two])).await;
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
-    // Blocked for good: what a conflict with a session does, without its timeout.
+    // Block replay as a recovery conflict would, but without a timeout.
     let startup = two.process("startup").await;
     crate::common::send(startup, Signal::STOP);
     two.settings.protocol.upstream = None;
@@ -39,14 +39,14 @@ each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| 
     one.admit(two.incarnation).await;
     one.set_names(any_of(&[&two])).await;
     let waiting = one.waiting_commit().await;
-    // What our own clone never does: stream under the name that counts.
+    // Clone under the member's synchronous standby name, which our own clones never use.
     let info = one.upstream().conninfo(two.incarnation, Purpose::Stream, None);
     Program::new(lab.binaries.program("pg_basebackup"))
         .option("--dbname", info)
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // It says what it has flushed when the server asks, which is after half of wal_sender_timeout.
+        // Slow the copy down: it reports its flush position only when asked, after half of wal_sender_timeout.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(BOUND * 3, |_| {})
@@ -65,7 +65,7 @@ each_major!(p14_a_walsender_can_stream_without_a_flush_position, async |lab| {
     let waiting = one.waiting_commit().await;
     let received = lab.path().join("received");
     std::fs::create_dir(&received).unwrap();
-    // Without a slot it never says what it has flushed.
+    // Without a slot, `pg_receivewal` never reports a flush position.
     let mut silent = tokio::process::Command::new(lab.binaries.program("pg_receivewal"))
         .args(["--no-loop", "--no-password", "--directory", &received.to_string_lossy(), "--dbname"])
         .arg(one.upstream().conninfo(two.incarnation, Purpose::Stream, None))
