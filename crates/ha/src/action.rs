@@ -1,8 +1,8 @@
 //! What a decision can order: changes of the record, of the write route, and of the own PostgreSQL.
 //!
-//! Each is carried out by another part of the driver, and has a type of its own: whoever carries out actions of a type
-//! matches all of them, so that a new one does not compile before it is handled. Actions are data that carry their
-//! preconditions; the driver checks them again just before the step and drops an action that no longer holds.
+//! A different part of the driver carries out each kind. Each kind has its own type, which is matched exhaustively, so
+//! a new action does not compile until it is handled. Actions carry their preconditions; the driver checks them again
+//! just before it acts, and drops the action if they no longer hold.
 
 use std::collections::BTreeSet;
 
@@ -93,8 +93,8 @@ pub enum StopMode {
     Fast,
 }
 
-/// One thing to do, by who carries it out. The driver does a decision's actions in order and reports back through the
-/// next view.
+/// An action, grouped by the part of the driver that carries it out. The driver runs a decision's actions in order and
+/// reports the result in the next view.
 ///
 /// A log shows an action as one object whose field `do` names it: that is why each kind has this field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -102,9 +102,9 @@ pub enum StopMode {
 pub enum Action {
     /// Change the record on the Lease; at most one in a decision.
     Swap(Swap),
-    /// Change where clients are led; at most one in a decision.
+    /// Change where clients are routed; at most one in a decision.
     Route(RouteAction),
-    /// Do something with the own PostgreSQL or its data directory.
+    /// Act on the local PostgreSQL or its data directory.
     Server(ServerAction),
 }
 
@@ -148,7 +148,7 @@ pub enum RouteAction {
     Retract,
 }
 
-/// An action on the own PostgreSQL or its data directory.
+/// An action on the local PostgreSQL or its data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum ServerAction {
@@ -181,7 +181,7 @@ pub enum ServerAction {
     },
     /// Stream from this leader; durably remember its epoch first.
     Follow { upstream: Upstream },
-    /// Stop Postgres.
+    /// Stop PostgreSQL.
     Stop { mode: StopMode },
     /// Stop the stream, make the promise durable, and find the end of the log (§4 step 3). A stopped primary
     /// only makes the promise durable.
@@ -208,7 +208,7 @@ pub enum ServerAction {
     OpenGate,
 }
 
-/// Which [`ServerAction`] it is, without its content: what somebody remembers of actions that were begun.
+/// A [`ServerAction`] without its fields, for remembering which actions were started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerActionKind {
     Initialise,

@@ -43,7 +43,7 @@ impl Electorate {
         self.satisfied_but_for(0, sealed)
     }
 
-    /// The same if so many seals may be missing. Only mutation tests allow any.
+    /// Like `satisfied_by`, but tolerates `missing` seals too few. Only mutation tests pass more than 0.
     pub(crate) fn satisfied_but_for(&self, missing: usize, sealed: &BTreeSet<MemberId>) -> bool {
         let enough = |q| self.members.intersection(sealed).count() + missing >= q;
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)

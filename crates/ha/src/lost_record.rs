@@ -107,7 +107,7 @@ fn list(members: &BTreeSet<MemberName>) -> String {
 ///
 /// # Errors
 ///
-/// Why not. The record then stays lost, which is safe: the primary goes on serving, and nobody is elected.
+/// When the answers do not suffice. The record then stays lost, which is safe: the primary serves, nobody is elected.
 pub fn rebuilt(
     members: &BTreeSet<MemberName>,
     former: &BTreeSet<MemberName>,

@@ -80,7 +80,7 @@ pub struct Memory {
     pub(crate) repair: Option<(Epoch, Repair)>,
     /// Since when this standby has replayed WAL that its leader's log lacks.
     pub(crate) parted_since: Option<Instant>,
-    /// Since when this copy, although whole, is known to be unable to follow its leader.
+    /// Since when this copy, although intact, is known to be unable to follow its leader.
     pub(crate) useless_since: Option<Instant>,
     /// The number of repairs after which this directory could still not follow.
     pub(crate) attempts: u32,
@@ -130,7 +130,7 @@ impl Reported {
     }
 }
 
-/// How a standby's stream does, as its leader sees it.
+/// The health of a standby's stream, as its leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Track {
     /// Since when it has streamed without a break.

@@ -86,7 +86,6 @@ pub struct DataLoss {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// Whether the cluster has ever had data.
     pub phase: Phase,
     /// The UID of the PostgresCluster that it was made for.
     pub cluster_uid: String,
@@ -176,7 +175,7 @@ impl Record {
         !self.is_older_than(kept) && !self.contradicts(kept)
     }
 
-    /// The same without what every renewal of the lease changes. No decision depends on that.
+    /// This record without `written`, which every renewal of the lease changes.
     #[must_use]
     pub fn without_renewal(&self) -> Self {
         Self { written: None, ..self.clone() }

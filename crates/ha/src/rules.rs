@@ -38,11 +38,11 @@ pub enum Rule {
     RewindAfterCommit,
     /// A leader that is cut off stops itself (§5, I15).
     Fencing,
-    /// A leader whose Postgres says nothing to its agent is stopped like any other (§5, I15).
+    /// A leader whose PostgreSQL does not answer its agent is fenced like any other (§5, I15).
     FenceUnheard,
     /// Only members that are not sealed above its epoch confirm a leader (I14).
     UnsealedConfirm,
-    /// A recorded leader without a fresh authority starts as a standby (§4 "every start as master").
+    /// A recorded leader without a fresh authority starts as a standby (§4 "every start as primary").
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
@@ -54,7 +54,7 @@ pub enum Rule {
     CommitOwnEpoch,
     /// A deadline counts from before the request was sent (§5).
     DeadlineBeforeRequest,
-    /// A record that is older than one seen before is no record (§2).
+    /// A record of an older epoch than one seen before is rejected (§2).
     NewestRecord,
     /// Names follow only a record that this agent has read, never one kept from earlier (I9).
     NamesOfReadRecord,
@@ -64,13 +64,13 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A proof of a win is void once this member has sealed itself against that epoch (§2, I2).
     SealBindsToken,
-    /// Who hears of its win before the answer waits for that, instead of sealing itself against it (§4 step 5).
+    /// A winner that sees its win before the answer arrives waits for the answer and does not seal itself (§4 step 5).
     WaitForProof,
-    /// One term is one start as master: the proof of a later swap in a term that was led already starts nothing (§4).
+    /// A term has one start as primary: a later swap in a term that was led already starts nothing (§4).
     StartOnce,
-    /// A lease is waited for again on the snapshot that is swapped on (§5).
+    /// A candidate checks again that the lease has expired, on the snapshot that it swaps on (§5).
     LeaseAtWin,
-    /// A lease gives authority from this agent's own write of it alone, never from a look at it (§5).
+    /// An agent gains authority only by writing the lease, never by reading it (§5).
     OwnLease,
     /// Whoever has confirmed the holder of a lease elects nobody for a while (§5).
     KeepGrant,
@@ -78,13 +78,13 @@ pub enum Rule {
     LagIsKnown,
     /// In asynchronous mode a planned successor holds everything (§4 "planned switchover").
     PlannedHoldsAll,
-    /// A record of the same epoch and an older generation than one seen before is no record (§2).
+    /// A record of the same epoch and an older generation than one seen before is rejected (§2).
     NewestGeneration,
     /// A record that is older than what a peer says it has seen is not swapped on (§2).
     HeardGeneration,
     /// A forced promotion is for the epoch that the human saw, and no other.
     ForceOnce,
-    /// Until its epoch is committed, nobody follows a forced leader who has not counted its seal (I8).
+    /// Until a forced leader's epoch is committed, every election needs that leader's seal (I8).
     ForceCounts,
 
     // Of the generic leader election:
@@ -92,7 +92,7 @@ pub enum Rule {
     FromRequest,
     /// The holder stops by itself at its deadline, not when it is told of another.
     OwnDeadline,
-    /// A follower waits for the TTL of the record, not for its own.
+    /// A candidate waits for the TTL of the record, not for its own.
     RecordTtl,
     /// A 409 is re-read; it is not taken for one's own earlier success.
     ConflictIsNoSuccess,

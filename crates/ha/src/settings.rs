@@ -98,7 +98,6 @@ impl Settings {
         !self.paused && self.leaving.contains(member)
     }
 
-    /// A member's priority.
     pub fn priority(&self, member: &MemberName) -> i32 {
         self.priorities.get(member).copied().unwrap_or(0)
     }

@@ -1,5 +1,5 @@
-//! What released versions recorded, promised and said is read without a loss: a cluster is upgraded member by member, so
-//! that agents of both versions read the same record and hear each other.
+//! Records, promises and announcements of released versions are read without loss. A cluster is upgraded member by
+//! member, so agents of both versions read the same record and hear each other.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

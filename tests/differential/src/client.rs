@@ -66,7 +66,7 @@ impl Client {
         Ok(Self { on, pid, lsn: None, session: Arc::new(session), reply, asked: false })
     }
 
-    /// Asks for the commit and waits for nothing.
+    /// Sends `COMMIT` without waiting for the answer.
     pub(crate) async fn commit(&mut self, row: u32, weak: bool) -> Result<()> {
         if weak {
             self.session.batch_execute("SET LOCAL synchronous_commit TO local").await?;
@@ -86,7 +86,7 @@ impl Client {
         Ok(())
     }
 
-    /// What became of it; `waits` tells whether its backend waits for standbys. None while nobody can tell.
+    /// The transaction's outcome, or `None` if it is not known yet. `waits`: its backend waits for standbys.
     pub(crate) fn outcome(&self, waits: bool) -> Option<Outcome> {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
         match reply.answer {

@@ -38,12 +38,11 @@ impl Lab {
         Ok(Self { binaries, template, _root: root })
     }
 
-    /// The major version.
     pub fn major(&self) -> u16 {
         self.binaries.major().0
     }
 
-    /// Runs a plan: what differs, with everything that was done before; none when nothing does. `tell` hears of each
+    /// Runs a plan. Returns the first difference, if any, with the operations that led to it. Calls `tell` before each
     /// operation.
     pub async fn run(&self, plan: &Plan, tell: &dyn Fn(&str)) -> Result<Option<String>> {
         self.run_within(plan, BOUND, tell).await
@@ -70,19 +69,19 @@ impl Lab {
             };
         }
         if difference.is_none() {
-            // What was seen waiting must not have returned behind our back.
+            // Compare once more: a commit that was seen waiting must still wait.
             difference = converge(&model, &mut real, bound).await;
         }
-        // What differs comes first: a summary shows no more than the first lines.
+        // Put the difference first, because a summary shows only the first lines.
         Ok(difference.map(|difference| format!("{difference}after {said}\n{}", real.logs())))
     }
 
-    /// Runs a plan whose model is wrong, and waits less long for what will never come: whether it is found.
+    /// Whether a plan with a deliberately wrong model shows a difference. Uses the short timeout.
     pub async fn finds(&self, plan: &Plan) -> Result<bool> {
         Ok(self.run_within(plan, HURRY, &|_| ()).await?.is_some())
     }
 
-    /// Leaves out operations as long as it still differs: the shortest plan that was found, and its difference.
+    /// Removes operations while a difference remains. Returns the shortest plan found and its difference.
     pub async fn shrink(&self, plan: &Plan, found: String) -> Result<(Plan, String)> {
         let (mut plan, mut found) = (plan.clone(), found);
         let until = Instant::now() + Duration::from_secs(300);
@@ -104,7 +103,7 @@ impl Lab {
     }
 }
 
-/// Waits until both sides agree: what differs at the end.
+/// Waits until the model and the real servers agree. Returns the differences that remain after `bound`.
 async fn converge(model: &Model, real: &mut RealServers, bound: Duration) -> Option<String> {
     let start = Instant::now();
     loop {
@@ -134,12 +133,12 @@ pub(crate) fn differences(model: &Model, look: &Observation) -> String {
         let mut seen = seen.clone();
         let nothing = BTreeSet::new();
         let mut expected = model.expects(m, seen.as_ref().map_or(&nothing, |seen| &seen.rows));
-        // A frozen standby is missed after a while, and nobody says when.
+        // Ignore frozen standbys: the primary drops them at an unpredictable time.
         let frozen = |standby: &usize| servers.is_frozen(*standby);
         expected.flushed.retain(|standby, _| !frozen(standby));
         if let Some(seen) = &mut seen {
             seen.flushed.retain(|standby, _| !frozen(standby));
-            // A standby that is ahead of the fork says for moments that it streams (P12), on a slow machine long ones.
+            // A standby that is ahead of the fork briefly reports that it streams, longer on a slow machine (P12).
             if expected.streams_from.is_none() && model.strays(m) {
                 seen.streams_from = None;
             }

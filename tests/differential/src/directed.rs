@@ -1,8 +1,8 @@
-//! A few sequences by hand: each fact that the model rests on, where a wrong model would show.
+//! Fixed sequences of operations that check each fact that the model relies on.
 //!
-//! Random sequences go far and may miss what is near. These run on every major, each time; the tests here show that
-//! every error that somebody could make in the model ([`Misreading`]) changes what one of them expects, so that a wrong
-//! model differs from real servers. Must never leave an operation out, whatever the model says of it.
+//! Random sequences may miss simple cases, so these always run, on every major version. The tests here show that each
+//! deliberate error in the model ([`Misreading`]) changes the expected result of a sequence, so a wrong model differs
+//! from real servers. No operation is skipped, even if the model does not allow it.
 //!
 //! [`Misreading`]: sim::misreading::Misreading
 
@@ -29,7 +29,7 @@ fn promote(m: usize, above: u32, names: WantedNames) -> Operation {
     Operation::Promote { m, above, names }
 }
 
-/// All of them, with what they are about.
+/// All sequences, each with its title.
 pub fn sequences() -> Vec<(&'static str, Plan)> {
     let plan = |servers, operations| Plan { seed: 0, servers, operations, misreading: None };
     vec![
@@ -159,7 +159,7 @@ fn ahead_of_the_fork() -> Vec<Operation> {
     ]
 }
 
-/// What the wrong model of this plan expects otherwise than the right one does, after the first operation that shows it.
+/// The first difference between this plan's wrong model and the correct model, with the operation that caused it.
 pub fn shows(plan: &Plan) -> Option<String> {
     let (mut right, mut wrong) = (Plan { misreading: None, ..plan.clone() }.model(), plan.model());
     plan.operations.iter().find_map(|operation| {

@@ -1,6 +1,6 @@
 //! What can be observed of real servers, in the terms of the model.
 //!
-//! What cannot be read now is none, which equals nothing.
+//! A value that cannot be read now is `None`, which never matches the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,12 +30,12 @@ pub struct Observation {
     pub servers: Vec<Option<Seen>>,
     /// Standbys that have not flushed yet what their primary has.
     pub in_flight: BTreeSet<usize>,
-    /// Each transaction; none while nobody can tell.
+    /// The outcome of each transaction; `None` while it is unknown.
     pub outcomes: BTreeMap<u32, Option<Outcome>>,
 }
 
 impl RealServers {
-    /// Looks at every server and every client.
+    /// Observes every server and every client.
     pub async fn observe(&mut self) -> Observation {
         let (mut waiting, mut in_flight) = (BTreeSet::new(), BTreeSet::new());
         let mut servers = Vec::new();
@@ -110,7 +110,7 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = lsn(words.next().context("no position")?).context("no position")?;
-                // A planted timeline ends where it begins; whether a startup process has noticed it is a matter of time.
+                // Skip planted timelines, which are empty: whether the startup process saw them depends on timing.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }
@@ -139,7 +139,7 @@ impl RealServers {
         for (name, position) in names.iter().zip(positions) {
             let same = |i: &ha::Incarnation| ha::types::application_name(*i) == *name;
             let Some(standby) = self.incarnations.iter().position(same) else { continue };
-            // What is on its way would be cut off, or not, by the next operation: nobody could say.
+            // WAL in flight would make the result of the next operation unpredictable.
             if Some(position) < flushed {
                 in_flight.insert(standby);
             }

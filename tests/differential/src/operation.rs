@@ -1,8 +1,8 @@
-//! What can be done to a few servers, and what is done to the model for it.
+//! The operations of a plan, and their effect on the model.
 //!
-//! Decides when an operation can be done at all. Must never allow what no agent does and PostgreSQL leaves open: two
-//! logs with other content on one timeline glued together (I11), a start of a standby whose directory has met another
-//! branch's history (P12), standbys of standbys.
+//! Also decides when an operation is allowed. It excludes cases that no agent causes and PostgreSQL leaves undefined:
+//! joining two different logs on one timeline (I11), starting a standby that has fetched another branch's history
+//! (P12), and cascading standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,13 +29,13 @@ pub enum Operation {
     Write { row: u32, on: usize, weak: bool },
     /// A client writes a row and does not commit.
     Begin { row: u32, on: usize },
-    /// It commits after all.
+    /// A client commits its open transaction.
     Commit { row: u32 },
     /// The wait of a commit is cancelled.
     Cancel { row: u32 },
     /// The session of a commit that waits is ended.
     Terminate { row: u32 },
-    /// Other names, reloaded.
+    /// Sets `synchronous_standby_names` and reloads.
     Names { on: usize, names: WantedNames },
     /// A stop, fast or immediate.
     Stop { m: usize, fast: bool },
@@ -43,7 +43,7 @@ pub enum Operation {
     Kill { m: usize },
     /// A start without `standby.signal`.
     StartPrimary { m: usize, names: WantedNames },
-    /// A start with it.
+    /// A start with `standby.signal`.
     StartStandby { m: usize, of: Option<usize> },
     /// A running standby streams from another server.
     Follow { m: usize, of: usize },
@@ -51,7 +51,7 @@ pub enum Operation {
     Detach { m: usize },
     /// Nothing passes between two servers any more.
     Cut { a: usize, b: usize },
-    /// It passes again.
+    /// Restores the link between two servers.
     Mend { a: usize, b: usize },
     /// A promotion, with so many history files planted before (P11).
     Promote { m: usize, above: u32, names: WantedNames },
@@ -63,13 +63,13 @@ pub enum Operation {
     Pause { m: usize },
     /// Replay goes on.
     Resume { m: usize },
-    /// The checkpointer of a primary is stopped where it is.
+    /// Suspends the checkpointer of a primary.
     Hold { m: usize },
-    /// And goes on.
+    /// Resumes the checkpointer.
     Release { m: usize },
-    /// Every process of a standby is stopped where it is.
+    /// Suspends every process of a standby.
     Freeze { m: usize },
-    /// And goes on.
+    /// Resumes a frozen standby.
     Thaw { m: usize },
 }
 
@@ -123,7 +123,7 @@ pub struct Model {
     fresh: BTreeSet<usize>,
     /// Has tried to stream from another branch (P12) and knows its history.
     strayed: BTreeSet<usize>,
-    /// Has led since it was rewound or cloned: what a primary writes of itself, nobody counts.
+    /// Has been a primary since its last rewind or clone, so it may hold background WAL that the model lacks.
     led: BTreeSet<usize>,
     /// Commits that have ever waited.
     waited: BTreeSet<u32>,
@@ -156,7 +156,7 @@ impl Model {
             }
             WantedNames::Alone | WantedNames::Nobody => true,
         };
-        // What is in flight to a frozen standby when its upstream ends is nobody's promise.
+        // If a frozen standby's upstream stops, the WAL in flight may or may not arrive.
         let holds_frozen =
             |m: usize| (0..count).any(|s| servers.is_frozen(s) && servers.upstream(s) == Some(m));
         let runs = |m: usize| m < count && servers.doing(m) != Doing::Down;
@@ -166,7 +166,7 @@ impl Model {
             Operation::Cancel { row } | Operation::Terminate { row } => {
                 servers.outcome(*row) == Some(Outcome::Waits)
             }
-            // Who waits is counted when somebody reports, and a frozen standby has nothing more to say.
+            // Waiting commits are released only when a standby reports, and a frozen standby does not report.
             Operation::Names { on, names: wanted } => {
                 is(*on, Doing::Primary) && names(*on, wanted) && !holds_frozen(*on)
             }
@@ -177,7 +177,7 @@ impl Model {
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // A standby that followed a switch starts on either timeline: whether it has flushed a page since decides.
+                    // After a timeline switch, a standby may start on either timeline, depending on page flushes.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -186,7 +186,7 @@ impl Model {
             Operation::StartStandby { m, of: Some(of) } => {
                 is(*m, Doing::Down)
                     && is(*of, Doing::Primary)
-                    // It may need what its source had not flushed to become consistent.
+                    // To become consistent, a fresh copy may need WAL that its source had not flushed.
                     && (!self.fresh.contains(m) || servers.linked(*m, *of))
                     && !servers.diverges(*m, *of)
                     && !self.strayed.contains(m)
@@ -216,7 +216,7 @@ impl Model {
                     // A directory behind the fork is not rewound, it follows; `pg_rewind` would recover it first, and that
                     // writes a checkpoint.
                     && servers.diverges(*m, *from)
-                    // What the source has not flushed is missing until it is streamed: nobody starts without.
+                    // The copy cannot start without WAL that the source has not flushed yet.
                     && servers.data(*from).is_some_and(|data| data.wal.flushed == data.wal.end())
                     && !self.fresh.contains(m)
                     && !servers.conflicts(*m, *from)
@@ -226,8 +226,8 @@ impl Model {
             Operation::Resume { m } => is(*m, Doing::Standby) && servers.is_paused(*m),
             // Directed sequences only: whatever needs a checkpoint would wait for it.
             Operation::Hold { .. } | Operation::Release { .. } => false,
-            // One at a time: to let one go on, the model lets the time of its freeze pass, in which its stream may end. Who
-            // pauses asks for no other.
+            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. A paused standby
+            // would not reconnect.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)
@@ -254,7 +254,7 @@ impl Model {
         }
     }
 
-    /// Does it, and lets everything settle.
+    /// Applies the operation and lets the model settle.
     pub fn apply(&mut self, operation: &Operation) {
         let of = |wanted: &WantedNames| self.names(wanted);
         match operation {
@@ -332,7 +332,7 @@ impl Model {
         if hidden.is_empty() { seen } else { self.servers.seen_without(m, &hidden) }
     }
 
-    /// Whether it asks for a log that its own does not go on into (P12).
+    /// Whether this standby tries to stream from a primary from which it has diverged (P12).
     pub fn strays(&self, m: usize) -> bool {
         self.reachable_upstream(m).is_some_and(|p| self.servers.diverges(m, p))
     }
@@ -343,7 +343,7 @@ impl Model {
         (self.servers.doing(p) == Doing::Primary && self.servers.linked(m, p)).then_some(p)
     }
 
-    /// False when somebody is about to glue two logs together that differ where no timeline shows it.
+    /// False when a standby is about to join two logs that differ on the same timeline.
     pub fn is_sound(&self) -> bool {
         (0..self.servers.count()).all(|m| {
             let Some(p) = self.servers.upstream(m).filter(|p| self.servers.doing(*p) == Doing::Primary)

@@ -15,14 +15,12 @@ pub struct Plan {
     pub seed: u64,
     /// How many servers.
     pub servers: usize,
-    /// What is done.
     pub operations: Vec<Operation>,
     /// An error in the model, to see whether it would be found.
     pub misreading: Option<Misreading>,
 }
 
 impl Plan {
-    /// The plan of this seed, of so many operations.
     pub fn new(seed: u64, length: usize) -> Self {
         let mut dice = Dice::new(seed);
         let servers = if dice.permille(650) { 3 } else { 2 };
@@ -56,7 +54,7 @@ impl Plan {
         Model::new(self.servers, self.seed, self.misreading)
     }
 
-    /// These operations, but for those that cannot be done without the ones that are missing.
+    /// A plan of these operations, without those that are impossible in this sequence.
     #[must_use]
     pub fn of(&self, operations: &[Operation]) -> Self {
         let mut plan = Self { operations: Vec::new(), ..*self };
@@ -96,7 +94,7 @@ fn any(dice: &mut Dice, model: &Model, row: u32) -> Operation {
     let count = servers.count();
     let m = dice.index(count);
     let other = (m + 1 + dice.index(count - 1)) % count;
-    // Whoever can do it is asked rather than anybody.
+    // Prefer a server that is in the right state for the operation.
     let mut who = |doing: Doing| {
         let able: Vec<usize> = (0..count).filter(|m| servers.doing(*m) == doing).collect();
         able.get(dice.index(able.len())).copied().unwrap_or(m)

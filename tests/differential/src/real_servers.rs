@@ -18,7 +18,6 @@ use crate::operation::{Model, Operation};
 use crate::relay::Relay;
 use crate::server::{BOUND, Server};
 
-/// A few servers.
 #[derive(Debug)]
 pub struct RealServers {
     pub(crate) servers: Vec<Server>,

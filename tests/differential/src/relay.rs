@@ -10,7 +10,6 @@ use anyhow::{Context, Result};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
 
-/// One way.
 #[derive(Debug)]
 pub(crate) struct Relay {
     port: u16,
@@ -18,7 +17,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// A cut way to this socket.
+    /// A relay to this socket, initially closed.
     pub(crate) async fn new(socket: PathBuf) -> Result<Self> {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let listener = TcpListener::bind(any).await.context("listening for a relay")?;
@@ -32,12 +31,11 @@ impl Relay {
         Ok(Self { port, open })
     }
 
-    /// Where it listens.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
 
-    /// Cuts or mends it.
+    /// Opens the relay, or closes it and ends its connections.
     pub(crate) fn set_open(&self, open: bool) {
         self.open.send_replace(open);
     }

@@ -31,9 +31,9 @@ pub(crate) struct Server {
     pub(crate) session: Option<tokio_postgres::Client>,
     log: PathBuf,
     child: Option<Child>,
-    /// The background writer, held.
+    /// The PID of the background writer, while it is suspended.
     writer: Option<i32>,
-    /// The checkpointer, while it is held.
+    /// The PID of the checkpointer, while it is suspended.
     pub(crate) checkpointer: Option<i32>,
 }
 
@@ -87,7 +87,7 @@ impl Server {
         writeln!(text, "synchronous_standby_names = '{}'", value(&self.names))?;
         writeln!(text, "primary_conninfo = '{}'", value(&self.conninfo))?;
         std::fs::write(self.layout.data().join("postgresql.conf"), text).context("writing settings")?;
-        // A base backup or a rewind may bring another server's.
+        // A base backup or a rewind may have copied this file from another server.
         std::fs::write(self.layout.data().join("postgresql.auto.conf"), "").context("writing settings")
     }
 
@@ -119,16 +119,16 @@ impl Server {
         Ok(())
     }
 
-    /// Stops the background writer where it is: it logs a list of running transactions whenever it likes, and a primary's
-    /// log would differ from its standby's although nobody wrote anything. What it has written, the walwriter flushes;
-    /// until then it is on its way to the standbys.
+    /// Suspends the background writer. It logs the running transactions at unpredictable times, so a primary's WAL
+    /// would differ from its standby's although no client wrote. Then waits until the walwriter has flushed the WAL
+    /// written so far.
     pub(crate) async fn hold_writer(&mut self) -> Result<()> {
         if self.writer.is_none() {
             self.writer = self.hold("background writer").await?;
             let start = Instant::now();
             let flushed =
                 "SELECT pg_is_in_recovery() OR pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()";
-            // At the end of a page the two never meet.
+            // Give up after a second: at a page boundary, the flush position never reaches the insert position.
             while start.elapsed() < Duration::from_secs(1)
                 && !self.session().await?.query_one(flushed, &[]).await?.try_get::<_, bool>(0)?
             {
@@ -138,25 +138,24 @@ impl Server {
         Ok(())
     }
 
-    /// Lets it go on. On 19 a promotion may wait until every process of the server has noticed it.
+    /// Resumes the background writer. On PostgreSQL 19, a promotion may wait until every process has noticed it.
     pub(crate) fn release_writer(&mut self) {
         send(self.writer.take(), Signal::CONT);
     }
 
-    /// Stops the checkpointer where it is: settings that it has not read are not in force (P5).
+    /// Suspends the checkpointer, so that new `synchronous_standby_names` do not come into force (P5).
     pub(crate) async fn hold_checkpointer(&mut self) -> Result<()> {
         self.checkpointer = self.hold("checkpointer").await?;
         ensure!(self.checkpointer.is_some(), "there is no checkpointer");
         Ok(())
     }
 
-    /// Lets it go on.
     pub(crate) fn release_checkpointer(&mut self) {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Ends the walreceivers. A signal of the kernel's, as an agent's seal sends it: `pg_terminate_backend` does not know
-    /// them, and a startup process that pauses does not end its own.
+    /// Ends the walreceivers with SIGTERM, as an agent does for a seal: `pg_terminate_backend` cannot end them, and a
+    /// paused startup process does not.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();
@@ -168,7 +167,7 @@ impl Server {
         Ok(())
     }
 
-    /// Stops a process of this kind, surely.
+    /// Suspends the process of this `backend_type`, waits until it has stopped, and returns its PID.
     async fn hold(&mut self, kind: &str) -> Result<Option<i32>> {
         let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = $1";
         let row = self.session().await?.query_opt(query, &[&kind]).await?;
@@ -182,7 +181,7 @@ impl Server {
         Ok(pid)
     }
 
-    /// The end of a standby's log that streams from nobody, as an agent measures it.
+    /// The end of a detached standby's WAL, measured as an agent does.
     pub(crate) async fn end_of_log(&self) -> Result<Position> {
         let session = Session::open(&self.layout, BOUND).await.context("opening a session")?;
         let segment = SegmentSize::new(1 << 20).context("a segment size")?;
@@ -192,7 +191,6 @@ impl Server {
             .await?)
     }
 
-    /// Whether its postmaster runs.
     pub(crate) fn is_running(&mut self) -> bool {
         let ended = self.child.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
         if ended {
@@ -226,7 +224,7 @@ impl Server {
         for pid in &children {
             send(Some(*pid), Signal::KILL);
         }
-        // They are the shared memory's last users, and a start is refused while it is in use.
+        // Wait for the children: PostgreSQL refuses to start while they still use the shared memory.
         let start = Instant::now();
         while children.iter().any(|pid| is_alive(*pid)) {
             ensure!(start.elapsed() < BOUND, "a process survives SIGKILL");
@@ -287,7 +285,7 @@ impl Server {
         let before: String = row.try_get(0)?;
         let start = Instant::now();
         loop {
-            // A new backend inherits the postmaster's load time. The second one is forked after everybody was told.
+            // A new backend inherits the postmaster's load time. A second one is forked after all got SIGHUP.
             self.session = None;
             let loaded = format!("SELECT pg_conf_load_time() >= '{before}'");
             if self.session().await?.query_one(&loaded, &[]).await?.try_get::<_, bool>(0)? {
@@ -300,7 +298,7 @@ impl Server {
         }
     }
 
-    /// Runs a program of PostgreSQL to its end; what it said when it failed.
+    /// Runs a PostgreSQL program and returns its output. If it fails, the error contains the output.
     pub(crate) async fn program(&self, name: &str, arguments: &[String]) -> Result<String> {
         let mut command = Command::new(self.binaries.program(name));
         command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
@@ -325,7 +323,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Frozen ones too: SIGKILL waits for nobody.
+        // SIGKILL also ends frozen processes.
         self.signal_all(Signal::KILL);
     }
 }

@@ -33,7 +33,7 @@ struct Arguments {
     /// Sequences at once.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// Instead: is every error that somebody could make in the model found by a directed sequence?
+    /// Instead, check that a directed sequence finds each deliberate error in the model.
     #[arg(long)]
     misreadings: bool,
     /// Show a difference as it was found, without leaving operations out.
@@ -56,7 +56,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("making a runtime")
 }
 
-/// One sequence: what differs.
+/// Runs the sequence of this seed and returns the difference, if any.
 fn sequence(lab: &Lab, arguments: &Arguments, seed: u64) -> Result<Option<String>> {
     let plan = Plan::new(seed, arguments.length);
     let shown = arguments.seed.is_some();
@@ -100,13 +100,13 @@ impl fmt::Display for Job {
     }
 }
 
-/// Each error that somebody could make in the model, on real servers.
+/// Checks that real servers expose each deliberate error in the model.
 fn misreadings(lab: &Lab, passed: &AtomicU64, failed: &AtomicU64) -> Result<()> {
     for misreading in Misreading::ALL {
         let mut by = None;
         for (name, plan) in directed::sequences() {
             let plan = Plan { misreading: Some(misreading), ..plan };
-            // Only where the model itself says that something is to be seen.
+            // Run only the sequences in which the wrong model differs from the correct one.
             if directed::shows(&plan).is_some() && runtime()?.block_on(lab.finds(&plan))? {
                 by = Some(name);
                 break;

@@ -50,9 +50,7 @@ pub struct Bound {
     pub changes: u8,
     /// Small enough for every test run.
     pub affordable: bool,
-    /// Rules of `decide`.
     pub rules: Rules,
-    /// Rules of the world.
     pub world: WorldRules,
 }
 
@@ -91,7 +89,6 @@ impl Bound {
         ]
     }
 
-    /// The one of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::all().into_iter().find(|bound| bound.name == name)
     }

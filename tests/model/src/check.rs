@@ -25,7 +25,6 @@ pub struct Verdict {
     pub decisions: usize,
     /// The search was stopped early, so nothing is proved.
     pub cut: bool,
-    /// How long it took.
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.
     pub broken: Option<(&'static str, Vec<String>)>,
@@ -117,8 +116,8 @@ pub fn transitions(bound: Bound) -> Transitions {
     observer.seen()
 }
 
-/// Searches everything within the bound, or until an invariant fails. Breadth first, so that the way to a
-/// violation is short, or with little memory, which a bound of many millions of states needs.
+/// Searches all states within the bound, or until an invariant fails. Breadth first by default, which finds short paths
+/// to a violation. With `frugal`, depth first, so that millions of states fit in memory.
 pub fn check(bound: Bound, most: Option<usize>, frugal: bool) -> Verdict {
     let began = Instant::now();
     let model = Protocol::new(bound);

@@ -8,29 +8,29 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use model::{Bound, Mutation, Transitions, Verdict, check, transitions};
 
-/// Checks the protocol exhaustively within small bounds. Without arguments: those that a test run affords.
+/// Checks the protocol exhaustively within small bounds. By default, uses the bounds that are fast enough for tests.
 #[derive(Parser)]
 #[allow(clippy::struct_excessive_bools, reason = "a command line: one switch each")]
 struct Arguments {
-    /// Only this bound, whether or not a test run affords it.
+    /// Check only this bound, however large it is.
     #[arg(long)]
     bound: Option<String>,
     /// Prints the bounds, and what is checked in every state.
     #[arg(long)]
     list: bool,
-    /// Switches off one rule after the other; each that is stated to be found must be.
+    /// Switches off each rule in turn, and checks that the search finds a violation where one is expected.
     #[arg(long)]
     mutations: bool,
     /// Switches this rule off.
     #[arg(long, value_name = "RULE")]
     mutate: Option<String>,
-    /// Prints what members become within the bound, in the form of the diagram in `docs/protocol.md`.
+    /// Prints the members' phase transitions within the bound, in the form of the diagram in `docs/protocol.md`.
     #[arg(long)]
     transitions: bool,
     /// Gives up after about so many steps: then nothing is proved.
     #[arg(long, value_name = "STEPS")]
     most: Option<usize>,
-    /// Depth first: needs a tenth of the memory, and finds long ways to a broken invariant. The depth then says nothing.
+    /// Searches depth first, with a tenth of the memory. Paths to a violation get long, and the depth is meaningless.
     #[arg(long)]
     frugal: bool,
 }

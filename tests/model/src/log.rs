@@ -1,17 +1,15 @@
 //! The write-ahead log of one member: at most ten records, one unit of LSN each.
 //!
-//! A record is known by an id that is unique in the world, so that two logs agree where their ids agree; PostgreSQL
-//! itself compares only timelines ([`Log::attaches_to`]). Everything written is flushed: what a member has not
-//! flushed it has not received, since only the flush is ever told to anybody.
+//! Each record has a unique id, so two logs agree where their ids agree; PostgreSQL itself compares only timelines
+//! ([`Log::attaches_to`]). Everything written counts as flushed, because members only ever report flush positions.
 
 use std::fmt;
 
 use ha::{Lsn, Position, Timeline};
 
-/// How many records a log holds at most; a bound that needs more is told as such, never cut.
+/// The most records that a log holds. A bound that needs more fails with `Violation::Capacity`.
 pub const CAPACITY: usize = 10;
 
-/// One record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Entry {
     /// Unique in the world; renumbered in the canonical form.
@@ -20,7 +18,6 @@ pub struct Entry {
     pub timeline: u8,
 }
 
-/// A log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Log {
     len: u8,
@@ -28,7 +25,6 @@ pub struct Log {
 }
 
 impl Log {
-    /// The end of the log.
     pub const fn end(&self) -> u8 {
         self.len
     }

@@ -1,4 +1,4 @@
-//! The members by number, and small sets of them: at most three, so that no index can miss.
+//! Member indexes and sets of them. There are at most three members, so no index can be out of range.
 
 use std::fmt;
 
@@ -23,7 +23,6 @@ impl MemberIndex {
         Self::ALL.into_iter().take(n)
     }
 
-    /// The ordinal.
     pub const fn ordinal(self) -> u8 {
         match self {
             Self::A => 0,
@@ -41,7 +40,6 @@ impl MemberIndex {
         Incarnation(0xA0 + self.ordinal() as u64)
     }
 
-    /// The identity.
     pub fn id(self) -> MemberId {
         MemberId { name: self.name(), incarnation: self.incarnation() }
     }
@@ -57,7 +55,6 @@ impl MemberIndex {
 pub struct PerMember<T>(pub [T; 3]);
 
 impl<T> PerMember<T> {
-    /// This member's.
     pub const fn of(&self, who: MemberIndex) -> &T {
         let [a, b, c] = &self.0;
         match who {
@@ -67,7 +64,6 @@ impl<T> PerMember<T> {
         }
     }
 
-    /// This member's, to change.
     pub const fn of_mut(&mut self, who: MemberIndex) -> &mut T {
         let [a, b, c] = &mut self.0;
         match who {
@@ -83,28 +79,23 @@ impl<T> PerMember<T> {
     }
 }
 
-/// A set of members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct MemberSet(u8);
 
 impl MemberSet {
-    /// With this member.
     #[must_use]
     pub const fn with(self, who: MemberIndex) -> Self {
         Self(self.0 | 1 << who.ordinal())
     }
 
-    /// Whether this member is in it.
     pub const fn contains(self, who: MemberIndex) -> bool {
         self.0 & 1 << who.ordinal() != 0
     }
 
-    /// How many are in it.
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    /// Whether nobody is in it.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }

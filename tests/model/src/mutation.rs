@@ -1,5 +1,5 @@
-//! Rules that are switched off one at a time: the search must find a world in which each is missed, or the rule serves
-//! redundancy or progress, or what it guards against lies outside the model.
+//! Rules that are switched off one at a time. The search must then find a violation, unless the rule serves only
+//! redundancy or progress, or guards against something outside the model.
 
 use ha::{Rule, Rules};
 
@@ -77,7 +77,7 @@ impl Mutation {
             name: "start-as-master",
             what: "a recorded leader starts as master without a fresh authority: one life, one process here",
             bound: None,
-            // What is heard of a later record would fence it, and it would start again, for ever: no bound holds that.
+            // With `HeardGeneration`, the leader would be fenced and restarted for ever, which exceeds any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {
@@ -131,7 +131,6 @@ impl Mutation {
         },
     ];
 
-    /// The one of this name.
     pub fn named(name: &str) -> Option<&'static Self> {
         Self::ALL.iter().find(|mutation| mutation.name == name)
     }

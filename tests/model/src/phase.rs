@@ -19,7 +19,7 @@ pub enum Phase {
     Following,
     /// A standby sealed above the epoch of the record: it reports, and may win.
     Sealed,
-    /// A standby that the record names: it has won, or was master before it stopped.
+    /// A standby that the record names: it has won, or was the primary before it stopped.
     Recorded,
     /// Being promoted.
     Promoting,
@@ -34,11 +34,11 @@ pub enum Phase {
 /// What a PostgreSQL server does, as far as the phase depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Runs {
-    /// Nothing, or it starts.
+    /// Stopped, or starting.
     No,
-    /// It recovers; with an upstream, or none.
+    /// In recovery.
     Recovers {
-        /// There is one.
+        /// `primary_conninfo` is set.
         upstream: bool,
     },
     /// A promotion is under way.
@@ -53,20 +53,18 @@ pub enum Runs {
 /// What the phase depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts {
-    /// Its Postgres.
     pub runs: Runs,
-    /// Its promise.
+    /// The seal in the member's promise.
     pub sealed_below: u64,
     /// The epoch of the record that it goes by; 0 for none.
     pub epoch: u64,
     /// That record names this member.
     pub recorded: bool,
-    /// In this very life.
+    /// That record names the member's current life.
     pub this_life: bool,
 }
 
 impl Phase {
-    /// The phase for these facts.
     pub const fn of(facts: &Facts) -> Self {
         match facts.runs {
             Runs::No => Self::Down,
@@ -83,7 +81,6 @@ impl Phase {
 }
 
 impl State {
-    /// What a member is.
     pub fn phase(&self, who: MemberIndex) -> Phase {
         let member = self.members.of(who);
         let runs = match member.server {
@@ -103,7 +100,7 @@ impl State {
     }
 }
 
-/// From what to what, and nothing else.
+/// Changes of phase, as (from, to).
 pub type Transitions = BTreeSet<(Phase, Phase)>;
 
 /// Notes every transition of a search.
@@ -121,7 +118,6 @@ impl Observer {
         }
     }
 
-    /// What was seen.
     pub fn seen(&self) -> Transitions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -10,12 +10,11 @@ use ha::{Boot, Epoch, HistoryEntry, LeaderId, Lsn, Names, Phase, Timeline};
 
 use crate::member_index::{MemberIndex, MemberSet};
 
-/// An electorate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Electorate {
     /// The standbys.
     pub members: MemberSet,
-    /// w.
+    /// How many standbys must flush a commit (w).
     pub acks: u8,
     /// The leader in whose term it was made.
     pub leader: MemberIndex,
@@ -35,7 +34,7 @@ impl Electorate {
     }
 }
 
-/// `synchronous_standby_names`: so many of these; nobody for a leader that commits alone.
+/// `synchronous_standby_names`: any `acks` of `members`. Empty for a leader that commits alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Quorum {
     /// Whose flush counts.
@@ -45,7 +44,6 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// As the real one.
     pub fn names(self) -> Names {
         if self.members.is_empty() {
             return Names::Alone;
@@ -56,7 +54,6 @@ impl Quorum {
         }
     }
 
-    /// From the real one.
     pub fn of(names: &Names) -> Self {
         match names {
             Names::Quorum { members, acks } => Self {
@@ -72,19 +69,18 @@ impl Quorum {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Term {
     pub timeline: u8,
-    /// Where it left its parent, and which that was.
+    /// The fork position and the parent timeline.
     pub fork: Option<(u8, u8)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Record {
     pub epoch: u8,
-    /// Its leader.
     pub leader: MemberIndex,
-    /// In which life.
+    /// The leader's life.
     pub boot: u8,
     pub timeline: u8,
-    /// Where that left its parent.
+    /// Where `timeline` forked from its parent.
     pub fork: Option<u8>,
     /// Whom an election must satisfy.
     pub electorates: Vec<Electorate>,
@@ -105,7 +101,6 @@ impl Record {
         (self.leader, self.boot) == (who, boot)
     }
 
-    /// As the real one.
     pub fn real(&self) -> ha::Record {
         let mut real = ha::Record::uninitialised("cluster");
         real.phase = Phase::Running;
@@ -145,7 +140,7 @@ impl Record {
         real
     }
 
-    /// From the real one; nothing when it names somebody that does not exist.
+    /// Converts a real record. `None` if it has no leader, or names a leader that the model lacks.
     pub fn of(real: &ha::Record) -> Option<Arc<Self>> {
         let leader = real.leader.as_ref()?;
         let electorates = real
@@ -183,28 +178,24 @@ impl Record {
     }
 }
 
-/// A number that is small in every world of the model. If it is not, the greatest one, which the search reports
-/// as an error.
+/// Converts a number that fits in a byte in every state of the model. A larger one becomes `u8::MAX`, which the search
+/// reports as an error.
 pub fn small(number: impl TryInto<u8>) -> u8 {
     number.try_into().unwrap_or(u8::MAX)
 }
 
-/// As the real one.
 pub fn epoch(number: u8) -> Epoch {
     Epoch(u64::from(number))
 }
 
-/// As the real one.
 pub fn timeline(number: u8) -> Timeline {
     Timeline(u32::from(number))
 }
 
-/// As the real one.
 pub fn lsn(end: u8) -> Lsn {
     Lsn(u64::from(end))
 }
 
-/// Of this life of this member's pod.
 pub fn pod_uid(who: MemberIndex, boot: u8) -> String {
     format!("uid-{}-{boot}", who.ordinal())
 }

@@ -16,9 +16,9 @@ use crate::record::{Electorate, Quorum, Record, Term};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Upstream {
     pub member: MemberIndex,
-    /// In which life.
+    /// The leader's life.
     pub boot: u8,
-    /// Leading which epoch.
+    /// The leader's epoch.
     pub epoch: u8,
 }
 
@@ -50,9 +50,9 @@ pub enum Server {
     },
     /// A promotion runs: names are set, the end of recovery has not come.
     Promoting {
-        /// To this timeline.
+        /// The new timeline.
         timeline: u8,
-        /// With these names.
+        /// The names that are in force after the promotion.
         names: Quorum,
     },
     /// Out of recovery.
@@ -68,7 +68,7 @@ pub struct Stream {
     pub flushed: u8,
     /// The last reply that arrived.
     pub replied: u8,
-    /// The standby is still there; else its master has not noticed, and the last reply may still be on its way.
+    /// False when the standby has disconnected and its primary has not noticed. The last reply may still arrive.
     pub open: bool,
 }
 
@@ -83,16 +83,14 @@ pub struct Report {
     pub end: u8,
     /// The life that gave it.
     pub boot: u8,
-    /// The epoch as whose ended leader it was given.
+    /// The epoch that the member had led and released when it reported.
     pub released: Option<u8>,
 }
 
 /// Proof of a won swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Token {
-    /// Of this epoch.
     pub epoch: u8,
-    /// With this timeline.
     pub timeline: u8,
 }
 
@@ -118,9 +116,7 @@ pub struct Member {
     pub clean: bool,
     /// In recovery when it ran last.
     pub was_standby: bool,
-    /// Its Postgres.
     pub server: Server,
-    /// Its stream.
     pub stream: Option<Stream>,
     /// The record as the agent knows it, by number.
     pub known: Option<u8>,
@@ -130,12 +126,11 @@ pub struct Member {
     pub token: Option<Token>,
     /// Stopped to be rewound to the leader of this epoch.
     pub to_rewind: Option<u8>,
-    /// A report of this member that is no longer what it would say, and that somebody may still go by.
+    /// An outdated report of this member that a peer may still rely on.
     pub outlived: Option<Report>,
 }
 
 impl Member {
-    /// Its Postgres as a master.
     pub const fn primary(&self) -> Option<&Primary> {
         match &self.server {
             Server::Primary(primary) => Some(primary),
@@ -143,7 +138,6 @@ impl Member {
         }
     }
 
-    /// The same, to change.
     pub const fn primary_mut(&mut self) -> Option<&mut Primary> {
         match &mut self.server {
             Server::Primary(primary) => Some(primary),
@@ -159,7 +153,6 @@ impl Member {
         }
     }
 
-    /// It streams now.
     pub fn streaming(&self) -> bool {
         self.stream.is_some_and(|stream| stream.open)
     }
@@ -302,17 +295,17 @@ impl State {
         self.records.last()
     }
 
-    /// The number of that.
+    /// The index of the current record in `records`.
     pub fn newest(&self) -> Option<u8> {
         u8::try_from(self.records.len()).ok()?.checked_sub(1)
     }
 
-    /// One of them by number.
+    /// The record at this index of `records`.
     pub fn numbered(&self, number: Option<u8>) -> Option<&Arc<Record>> {
         self.records.get(usize::from(number?))
     }
 
-    /// Brings the state into a canonical form, so that states are equal that no later step can tell apart.
+    /// Brings the state into a canonical form, so that two states are equal if no later step can distinguish them.
     pub fn settle(&mut self, bound: &Bound) {
         self.forget_outlived(bound);
         self.forget_records();

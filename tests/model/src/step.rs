@@ -25,9 +25,9 @@ pub enum Step {
     Receive(MemberIndex),
     /// Its reply arrives.
     Reply(MemberIndex),
-    /// The connection of a standby ends, or its master notices that it has ended.
+    /// The connection of a standby ends, or its primary notices that it has ended.
     Disconnect(MemberIndex),
-    /// Every process of the master uses the new names.
+    /// Every process of the primary uses the new names.
     NamesInForce(MemberIndex),
     /// A promotion completes.
     Promoted(MemberIndex),
@@ -70,14 +70,12 @@ impl Step {
 pub struct Protocol {
     /// How large the world is.
     pub bound: Bound,
-    /// Its decisions.
     pub decider: Decider,
-    /// Notes what members are and become, when anybody wants to know.
+    /// If set, collects the members' phase transitions.
     pub observer: Option<Arc<Observer>>,
 }
 
 impl Protocol {
-    /// Within this bound.
     pub fn new(bound: Bound) -> Self {
         let decider = Decider::new(&bound);
         Self { bound, decider, observer: None }
@@ -307,7 +305,7 @@ impl State {
         member.server = Server::Down;
     }
 
-    /// The standby's end of its stream is gone; its master does not know yet.
+    /// Closes the standby's end of its stream. Its primary does not know yet.
     fn hang_up(&mut self, who: MemberIndex) {
         if let Some(stream) = &mut self.members.of_mut(who).stream {
             stream.open = false;

@@ -1,4 +1,4 @@
-//! What every test run affords, unoptimised: the smallest bound, and rules whose lack it finds at once.
+//! Checks that are fast even in a debug build: the smallest bound, and mutations that the search finds at once.
 
 use model::{Bound, Mutation, check};
 
@@ -21,7 +21,7 @@ fn a_rule_that_is_switched_off_is_found() {
     }
 }
 
-/// What a search counts, its time apart.
+/// The results of a search, without its duration.
 fn counted(bound: Bound) -> impl PartialEq + std::fmt::Debug {
     let verdict = check(bound, None, false);
     (verdict.states, verdict.steps, verdict.depth, verdict.decisions, verdict.broken, verdict.unreached)
@@ -31,7 +31,7 @@ fn counted(bound: Bound) -> impl PartialEq + std::fmt::Debug {
 fn every_search_within_a_bound_counts_the_same() {
     let tiny = || Bound::named("tiny").expect("listed");
     assert_eq!(counted(tiny()), counted(tiny()));
-    // One that stops at what it finds, too: how many states it has seen by then depends on their order.
+    // Also check a search that stops at a violation, because its state count depends on the search order.
     let mutation = Mutation::named("single-change").expect("listed");
     let mutant = || mutation.apply(Bound::named("two").expect("listed"));
     assert_eq!(counted(mutant()), counted(mutant()));

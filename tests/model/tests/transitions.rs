@@ -1,7 +1,7 @@
-//! The diagram in `docs/protocol.md` shows what a member may become, all of it and nothing else.
+//! The diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
 //!
-//! The search within a small bound and some seeds of the simulator, which has more members, more epochs and more
-//! faults, note each change of the word for a member; together they must have seen exactly what is drawn.
+//! The test collects transitions from the model checker within a small bound, and from some seeds of the simulator,
+//! which has more members, epochs and faults. Together they must match the diagram.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +73,7 @@ fn phase(world: &World, m: usize) -> Option<Phase> {
     }))
 }
 
-/// What one world of the simulator shows until its faults have ended.
+/// Adds the transitions of the first simulated minute of this seed to `noted`.
 fn simulated(seed: u64, focus: &'static [&'static str], noted: &mut Transitions) {
     let kind = Kind { focus, ..Kind::default() };
     let mut world = prepared(seed, ha::Rules::default(), WorldRules::default(), kind, false);
@@ -100,7 +100,7 @@ fn the_diagram_shows_what_the_code_does() {
     for seed in 1..=40 {
         simulated(seed, &[], &mut seen);
     }
-    // A leader behind its gate is seldom deposed: in worlds where promotions are cut short, and not in each of them.
+    // A leader is rarely deposed while its gate is closed, so try more seeds that interrupt promotions.
     for seed in 1..=300 {
         if drawn.is_subset(&names(&seen)) {
             break;

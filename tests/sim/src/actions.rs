@@ -170,7 +170,7 @@ impl World {
         }
     }
 
-    /// Keeps the won record beside the promise, if the newest record that the agent knows still says so. False when not.
+    /// Stores the won record in the promise. False if the agent's newest record no longer matches the token.
     fn keep_won(&mut self, m: usize, fence: &FenceToken, timeline: Timeline) -> bool {
         let Some(member) = self.members.get_mut(m) else { return false };
         let Some(pod) = &member.pod else { return false };
@@ -237,7 +237,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Whether the present copy is whole and an electorate counts on it.
+    /// Whether the present copy is intact and an electorate counts on it.
     fn stays_until_replaced(&self, m: usize) -> bool {
         let Some(member) = self.members.get(m) else { return false };
         let whole =

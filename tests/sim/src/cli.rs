@@ -11,7 +11,7 @@ use sim::mutation::{Serves, WorldRules};
 use sim::run::run_without;
 use sim::{Kind, Mutation, mutation_table, parallel, replay, run, scenario};
 
-/// Seeds that a mutation has before it counts as missed.
+/// How many seeds are tried before a mutation counts as undetected.
 const MUTATION_SEEDS: u64 = 600;
 
 /// Seeded simulator of the protocol.
@@ -43,13 +43,13 @@ struct Arguments {
     /// With --mutations: write the table into the document.
     #[arg(long)]
     write: bool,
-    /// With --mutations: fail when the table in the document is another one.
+    /// With --mutations: fail if the table in the document is out of date.
     #[arg(long)]
     check: bool,
     /// With --mutations: only rules of safety, which need few seeds.
     #[arg(long)]
     safety: bool,
-    /// The document.
+    /// The document that holds the table of mutations.
     #[arg(long, default_value = "docs/protocol-tests.md")]
     document: PathBuf,
     /// Feed an agent's decision log to the same code: does it decide the same?
@@ -61,13 +61,13 @@ struct Arguments {
     /// Nothing breaks (L2, L3).
     #[arg(long)]
     calm: bool,
-    /// Asynchronous mode: one master at a time (A1), losses beyond `maxLag` (A2, A3) and recovery are judged.
+    /// Use asynchronous mode. Checks for one primary at a time (A1), losses beyond `maxLag` (A2, A3), and recovery.
     #[arg(long)]
     asynchronous: bool,
     /// These kinds of faults come much more often.
     #[arg(long, value_delimiter = ',')]
     focus: Vec<String>,
-    /// Print one number for all that happens in each seed, to compare two runs.
+    /// Print a digest of each seed's events, to compare two runs.
     #[arg(long)]
     digest: bool,
     /// Go on after the first failing seed.
@@ -119,7 +119,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
             let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
-        // The first says what world it is.
+        // The loop runs backwards, so the first mutation decides which faults are favoured.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
         mutation.switch_off(&mut rules, &mut world_rules);
@@ -127,7 +127,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     if !arguments.focus.is_empty() {
         let chosen =
             FAULTS.iter().map(|(name, ..)| *name).filter(|name| arguments.focus.iter().any(|f| f == name));
-        // For as long as the command runs.
+        // Leaked, because the list is needed until the program exits.
         kind.focus = Vec::leak(chosen.collect());
     }
     if arguments.digest {
@@ -195,7 +195,7 @@ fn digests(arguments: &Arguments, kind: Kind) {
     }
 }
 
-/// Leaves out faults, half of them, a quarter, one by one, as long as the seed still fails.
+/// Leaves out faults in ever smaller batches, as long as the seed still fails.
 fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind) -> anyhow::Result<()> {
     let whole = run_without(seed, rules, world_rules, kind, &BTreeSet::new(), false);
     let violation = whole.violation.with_context(|| format!("seed {seed} passes: nothing to shrink"))?;
@@ -208,7 +208,7 @@ fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind) -> anyho
         while first <= whole.fault_count {
             let mut tried = skip.clone();
             tried.extend(first..(first + size).min(whole.fault_count + 1));
-            // Without faults there is nothing to find: those after the last one are left out, too.
+            // Run the seed only if this batch leaves out at least one more fault.
             if tried.len() > skip.len()
                 && run_without(seed, rules, world_rules, kind, &tried, false).violation.is_some()
             {

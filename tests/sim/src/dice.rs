@@ -17,7 +17,6 @@ impl Dice {
         Self(Pcg64Mcg::seed_from_u64(seed))
     }
 
-    /// Any number.
     pub fn number(&mut self) -> u64 {
         self.0.next_u64()
     }

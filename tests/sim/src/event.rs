@@ -36,11 +36,11 @@ pub enum Event {
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
     /// A stream that lingered ends.
     Hangup { conn: u64 },
-    /// A standby's reply arrives at its master.
+    /// A standby's reply arrives at its primary.
     Reply { conn: u64, flushed: usize },
     /// Both ends of a stream check that the other one is there.
     Keepalive { conn: u64 },
-    /// A master's flush ends.
+    /// A primary's flush ends.
     PrimaryFlush { m: usize, pg: u64, to: usize },
     /// A start of Postgres ends.
     Started { m: usize, pg: u64 },
@@ -54,7 +54,7 @@ pub enum Event {
     SignalRemoved { m: usize, pg: u64 },
     /// A client cancels its wait (P2).
     Cancel { m: usize, pg: u64, at: usize },
-    /// A client reads from any master whose gate is open.
+    /// A client reads from any primary whose gate is open.
     ClientRead,
     /// New settings reach a member, in this version of their object.
     Wishes { m: usize, version: u64, settings: Rc<Settings> },
@@ -100,9 +100,9 @@ pub enum Event {
     ClientWrite,
     /// Something breaks.
     Fault,
-    /// Something is mended.
+    /// A fault ends.
     Heal(Heal),
-    /// A supervisor looks after its agent.
+    /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
     /// The kubelet checks whether PID 1 still does not answer.
     Probed { m: usize, pod: u64 },
@@ -149,7 +149,6 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Adds an event.
     pub fn push(&mut self, at: u64, event: Event) {
         self.seq += 1;
         self.heap.push(Scheduled { at, seq: self.seq, event });

@@ -27,7 +27,7 @@ pub enum Heal {
     /// The kubelet checks whether a terminating pod has ended.
     Terminated(usize, u64),
     Cut(usize),
-    /// A ghost ends.
+    /// A zombie ends.
     Zombie(usize),
     Electable(usize),
     /// The operator is no longer paused.
@@ -265,7 +265,7 @@ impl World {
         self.stop_answering(m, long);
     }
 
-    /// The same for a given time.
+    /// PostgreSQL answers no new connection for `long` nanoseconds.
     pub(crate) fn stop_answering(&mut self, m: usize, long: u64) {
         let until = self.now + long;
         self.say(|| format!("FAULT pg-{m}: Postgres answers nobody anew until {:.3}", seconds(until)));

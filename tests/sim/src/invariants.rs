@@ -24,7 +24,7 @@ use crate::faults::supervisor::PROBE;
 use crate::member::Member;
 use crate::world::World;
 
-/// What the judge knows of a world.
+/// The state that the invariant checks keep about a world.
 #[derive(Debug, Default)]
 pub struct Oracle {
     /// The ids of the records that somebody may rely on, from the beginning of the log.
@@ -174,14 +174,14 @@ impl World {
         boot.is_some() && self.newest().leader.as_ref().map(|leader| leader.boot) == boot
     }
 
-    /// Whether this member's log has everything that is relied on.
+    /// Reports a violation of `rule` if this member's log lacks a record that somebody relies on.
     fn must_hold_all(&mut self, m: usize, rule: &str) {
         if self.settings.mode == DurabilityMode::Async {
             return;
         }
         let missing = {
             let Some(data) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
-            // One record in common means everything before it in common.
+            // Two logs that share a record also share everything before it.
             let all = self.oracle.relied_on.len();
             let last = data.wal.at(all).map(|rec| rec.id);
             if last == self.oracle.relied_on.last().copied() {
@@ -389,13 +389,13 @@ impl World {
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A half-rewound directory is no copy, and neither is one from an initdb that was never recorded. Then
-        // the leader's copy must be whole.
+        // A half-rewound directory does not count as a copy, nor does one from an initdb that was never recorded. It
+        // may be wiped if the leader's copy is complete.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // What only an older life of the leader held was lost before. That is for a human (§2).
+        // Data that only an older life of the leader held was lost before this wipe; a human must handle that (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -438,7 +438,7 @@ impl World {
         self.oracle.put_back = true;
     }
 
-    /// Judges that a winner learns of its win: the record has, or had, what it won.
+    /// Checks that a winner is not told of a write that the restored record lacks (S4).
     pub(crate) fn judge_heard(&mut self, m: usize, swap: &Swap) {
         if self.oracle.put_back && self.api.hidden.is_none() && self.newest().is_older_than(&swap.record) {
             self.report_violation(format!(
@@ -513,9 +513,8 @@ impl World {
         }
     }
 
-    /// The member that has the copy of this record's leader, when `m` has sent the record. The volume may be in
-    /// other hands when the request arrives, or the sender goes on as a zombie with a newer copy than its
-    /// member's.
+    /// The member that holds the data of this record's leader; usually the sender `m`. But the volume may have moved to
+    /// another member before the request arrives, or the sender may run on as a zombie with newer data.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;

@@ -13,9 +13,7 @@ use crate::world::World;
 /// What a pod's label says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// The one that writes.
     Master,
-    /// One that follows.
     Replica,
 }
 
@@ -48,7 +46,7 @@ impl World {
         if !leads || agent.doing.contains(&ShortAct::Label) {
             return;
         }
-        // Scenarios have no labels, which would only use their dice.
+        // Scenarios skip labels, which would only consume random numbers.
         if self.operators.is_none() {
             return;
         }

@@ -29,7 +29,7 @@ const TURN: u64 = 2 * SECOND;
 /// The longest time from the read that missed the record to the request that restores it. No rule depends on
 /// it.
 const BOUND: u64 = 5 * SECOND;
-/// So long after the last fault, the record is restored, or there is a reason why not.
+/// Within this time after the last fault, the operator must restore the record or have a reason not to.
 pub(crate) const BACK: u64 = 25 * SECOND;
 
 /// A step on the way to a restored record.
@@ -201,8 +201,8 @@ impl World {
         }
     }
 
-    /// Restores the record, only if there is none by now, and the empty object is the one that was there when
-    /// everybody was asked. The answer does not matter: a process that does not get it looks again.
+    /// Restores the record if it is still missing and the empty object is the one that existed when the members were
+    /// asked. The answer is not modelled: an operator that does not get it reconciles again.
     fn put_back(&mut self, all: &mut Operators, place: Option<u64>, record: Record) {
         let same = self.api.place == place || !self.world_rules.rebuild_in_place;
         if self.api.down || !same || self.api.hidden != Some(Hidden::Missing) {
@@ -226,7 +226,7 @@ impl World {
         self.on_record_restored();
     }
 
-    /// All faults are over and everybody is there, so a human is needed only for what nobody can know.
+    /// Checks that, after the last fault, the operator has restored the record unless that needs a human (L1).
     pub(crate) fn record_is_back(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());

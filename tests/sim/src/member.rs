@@ -84,10 +84,9 @@ impl StandbyState {
     }
 }
 
-/// A walsender as its master sees it.
+/// A walsender as its primary sees it.
 #[derive(Debug, Clone)]
 pub struct Sender {
-    /// Its connection.
     pub conn: u64,
     /// The last flush position that arrived.
     pub flushed: Option<usize>,
@@ -103,24 +102,24 @@ pub struct PrimaryState {
     pub names: Names,
     /// Names on the way in: some processes use them already.
     pub next_names: Option<Names>,
-    /// Counts changes.
+    /// Counts the changes of the names.
     pub changes: u64,
     pub gate: Gate,
     /// The next transaction id, once it was read.
     pub fence_xid: Option<u64>,
-    /// When the driver has read that.
+    /// When the driver has read `fence_xid`.
     pub fence_read_at: u64,
     /// Streams by incarnation.
     pub senders: BTreeMap<Incarnation, Sender>,
     /// Slots made.
     pub prepared: BTreeSet<Incarnation>,
-    /// Commits that wait: end of record.
+    /// The end positions of the commits that wait for standbys.
     pub waiting: BTreeSet<usize>,
     /// What a client can see without a cancelled wait: everything up to here.
     pub visible: usize,
     /// A fast stop is under way.
     pub stopping: bool,
-    /// The epoch that the agent knew when it last allowed it to lead: for the trace and I15.
+    /// The epoch that the agent knew when it last let this server lead; used for the trace and A1.
     pub epoch: Epoch,
 }
 
@@ -129,7 +128,7 @@ pub struct PrimaryState {
 pub enum State {
     /// Not running.
     Down,
-    /// Starting; with the names when as master.
+    /// Starting; with the names if it starts as a primary.
     Starting(Option<Names>),
     /// In recovery.
     Standby(StandbyState),
@@ -158,15 +157,10 @@ pub struct Known {
 /// What keeps an agent from doing anything else.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LongAct {
-    /// Making a data directory.
     Initdb,
-    /// Copying another member's.
     Clone,
-    /// Rewinding the own one to another member's.
     Rewind,
-    /// Promoting the own PostgreSQL.
     Promotion,
-    /// Stopping it cleanly.
     Stop,
 }
 
@@ -201,11 +195,11 @@ pub struct Agent {
     /// What `decide` remembers.
     pub memory: Memory,
     pub known: Option<Known>,
-    /// The newest record is being kept beside the promise by a slow disk.
+    /// A slow disk is still writing the newest record to the promise.
     pub keeping: bool,
-    /// Why it cannot be read.
+    /// Why the record cannot be read.
     pub hidden: Option<Hidden>,
-    /// The newest read that said so.
+    /// The newest read that found the record unreadable.
     pub hidden_by: u64,
     /// The time of its newest turn, and what that turn answers about a lost record, if anything.
     pub kept: Option<(u64, ha::Kept)>,
@@ -224,7 +218,6 @@ pub struct Agent {
     pub doing: BTreeSet<ShortAct>,
     /// The names that were ordered last. An older order that is still under way has no effect.
     pub names_ordered: Option<Names>,
-    /// The last decision.
     pub decision: Decision,
     /// When it last sent an announcement, by the world's clock.
     pub announced: u64,
@@ -232,7 +225,7 @@ pub struct Agent {
     pub asked: u64,
     /// When it first got an answer from a PostgreSQL that it found running, by the world's clock.
     pub looked: u64,
-    /// When the next turn is planned, so that only one is.
+    /// When the next turn is scheduled; prevents scheduling a second one.
     pub next_tick: u64,
 }
 
@@ -249,13 +242,11 @@ pub struct Pod {
     pub pg: u64,
     /// What Postgres does.
     pub state: State,
-    /// Being terminated.
     pub terminating: bool,
     /// When the agent's lease began, as the supervisor was told.
     pub lease_from: Option<ha::Instant>,
 }
 
-/// A member.
 #[derive(Debug)]
 pub struct Member {
     pub name: MemberName,
@@ -321,7 +312,6 @@ impl Member {
         }
     }
 
-    /// Its Postgres as a master.
     pub fn primary(&self) -> Option<&PrimaryState> {
         match &self.pod.as_ref()?.state {
             State::Primary(primary) => Some(primary),
@@ -329,7 +319,6 @@ impl Member {
         }
     }
 
-    /// The same, to change.
     pub fn primary_mut(&mut self) -> Option<&mut PrimaryState> {
         match &mut self.pod.as_mut()?.state {
             State::Primary(primary) => Some(primary),
@@ -337,7 +326,6 @@ impl Member {
         }
     }
 
-    /// Its Postgres as a standby.
     pub fn standby(&self) -> Option<&StandbyState> {
         match &self.pod.as_ref()?.state {
             State::Standby(standby) => Some(standby),
@@ -345,7 +333,6 @@ impl Member {
         }
     }
 
-    /// The same, to change.
     pub fn standby_mut(&mut self) -> Option<&mut StandbyState> {
         match &mut self.pod.as_mut()?.state {
             State::Standby(standby) => Some(standby),
@@ -358,12 +345,10 @@ impl Member {
         self.pod.as_mut()?.agent.as_mut().filter(|agent| agent.life == life)
     }
 
-    /// The life of its agent.
     pub fn agent_life(&self) -> Option<u64> {
         Some(self.pod.as_ref()?.agent.as_ref()?.life)
     }
 
-    /// The life of its Postgres.
     pub fn pg_life(&self) -> Option<u64> {
         self.pod.as_ref().map(|pod| pod.pg)
     }

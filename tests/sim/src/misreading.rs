@@ -13,7 +13,7 @@ pub enum Misreading {
     SentIsFlushed,
     /// A standby confirms what it has replayed, not what it has flushed.
     ReplayedIsFlushed,
-    /// What a standby has received its readers see, paused or not.
+    /// A standby's readers see everything that it has received, even while replay is paused.
     ReceivedIsReplayed,
     /// Other names are in force as soon as they are read, whatever the checkpointer does (P5).
     NamesAtOnce,
@@ -27,11 +27,11 @@ pub enum Misreading {
     CancelRollsBack,
     /// A commit that waits is hidden on standbys, too (P1).
     WaitingIsHidden,
-    /// Commits that waited are hidden on who is promoted with them in its log (P6).
+    /// Commits that were waiting stay hidden on a standby after its promotion (P6).
     PromotionHides,
     /// A crash loses the commits that waited (P6).
     CrashLosesWaiting,
-    /// A promotion goes on streaming from the old master.
+    /// A promoted server keeps streaming from the old primary.
     PromotionStreams,
     /// A promotion takes the next timeline, whatever history files there are (P11).
     NextTimeline,

@@ -130,9 +130,8 @@ pub struct Mutation {
     pub name: &'static str,
     /// What is switched off, in words.
     pub what: &'static str,
-    /// What it is good for.
     pub serves: Serves,
-    /// Faults that come ten times as often as usual, to find it sooner.
+    /// Faults that are made much more frequent, to expose the mutation sooner.
     pub focus: &'static [&'static str],
     /// In worlds of asynchronous mode.
     pub asynchronous: bool,
@@ -141,7 +140,7 @@ pub struct Mutation {
     switch: fn(&mut Rules, &mut WorldRules),
 }
 
-/// A rule of safety that any kind of world finds.
+/// A mutation of a safety rule that needs no special faults to be detected.
 const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &mut WorldRules)) -> Mutation {
     Mutation {
         name,
@@ -167,7 +166,7 @@ impl Mutation {
         (self.switch)(rules, world);
     }
 
-    /// The kind of world that it is looked for in.
+    /// The kind of world in which this mutation is tested.
     pub fn kind(&self) -> Kind {
         Kind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
     }
@@ -527,7 +526,6 @@ impl Mutation {
         .serving(Serves::Progress(Cost::Gaps)),
     ];
 
-    /// The one of this name.
     pub fn named(name: &str) -> Option<&'static Self> {
         Self::ALL.iter().find(|mutation| mutation.name == name)
     }

@@ -1,9 +1,8 @@
 //! The table of mutations: the rule, what is switched off, the invariant that fails, and after how many seeds.
 //!
-//! A rule without which no invariant fails must show what it is for. A redundant rule names the rule that
-//! protects as well: some seed fails without both, and passes without either. A rule of progress names what the
-//! cluster pays without it, measured in the same worlds. If anything is lost without such a rule, the whole
-//! table fails.
+//! If no invariant fails without a rule, the table must show the rule's purpose. A redundant rule names a second rule:
+//! some seed fails without both, and passes with either one. A progress rule names the cost of its absence, measured in
+//! the same worlds. If data is lost without such a rule, the check of the table fails.
 
 use std::fmt::Write;
 
@@ -15,12 +14,12 @@ use crate::run::{Kind, Outcome, run};
 /// Where the table stands in a document.
 const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
-/// Worlds in which a rule that is not of safety may lose nothing.
+/// How many seeds must run without a loss when a redundancy or progress rule is switched off.
 const COMPARED: u64 = 150;
-/// Seeds after the first that stands still (L1) in which an invariant of safety is looked for.
+/// How many more seeds are searched for a safety violation after the first that only stalls (L1).
 const LONGER: u64 = 150;
 
-/// A seed, counted from the first, and the whole violation.
+/// The number of seeds tried, and the text of the violation.
 type Caught = (u64, String);
 
 /// What became of one mutation.
@@ -31,7 +30,7 @@ pub struct Row {
     pub caught: Option<Caught>,
     /// What a rule of progress saves.
     shown: String,
-    /// Why the rule is not what the list of mutations says.
+    /// Set if the result contradicts the mutation's declared purpose.
     pub wrong: Option<String>,
 }
 
@@ -67,7 +66,7 @@ fn invariant(violation: &str) -> &str {
     violation.split(':').next().unwrap_or_default()
 }
 
-/// Standing still is no loss.
+/// Whether this is a violation of safety rather than of liveness (L1 to L3).
 fn is_loss(violation: &str) -> bool {
     !violation.starts_with('L')
 }
@@ -76,7 +75,7 @@ fn whole(seed: u64, kind: Kind) -> Outcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
 }
 
-/// Looks for what the rule is good for, in so many seeds from this one.
+/// Tests the mutation against its declared purpose, with seeds starting at `from`.
 pub fn examine(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     match mutation.serves {
         Serves::Safety => safety(mutation, from, seeds),
@@ -114,7 +113,7 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     row(stands_still)
 }
 
-/// The first of these seeds that fails without both rules, and with either of them does not.
+/// Finds the first seed that fails without both rules but passes with either one.
 fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seeds: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
@@ -161,13 +160,13 @@ fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seed
     Row { mutation, caught, shown, wrong }
 }
 
-/// The same worlds with the rule and without it: nothing is lost, and there is more of what it saves.
+/// Runs the same seeds with and without the rule. Without it, nothing may be lost, and `cost` must rise.
 fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // Those in which nothing breaks but what is in focus.
+    // With a focus, use only even seeds: their worlds have no other faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (whole(seed, kind), run(seed, rules, world_rules, kind, false));
@@ -222,7 +221,6 @@ impl Sum {
     }
 }
 
-/// The table.
 pub fn markdown(rows: &[Row]) -> String {
     let mut table = String::from(
         "| rule switched off | what that means | caught by | seeds needed |\n|---|---|---|---|\n",

@@ -5,7 +5,7 @@ use crate::dice::Dice;
 /// One direction of a link.
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
-    /// Anything passes.
+    /// False while the link is cut.
     pub up: bool,
     /// Lost announcements in a thousand, besides those of the whole network.
     pub loss: u64,
@@ -34,7 +34,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// A whole network of `n` members.
+    /// A network of `n` members with all links up.
     pub fn new(n: usize, dice: &mut Dice) -> Self {
         let loss = if dice.permille(300) { dice.between(0, 200) } else { 0 };
         let twice = if dice.permille(300) { dice.between(0, 100) } else { 0 };
@@ -55,7 +55,7 @@ impl Network {
         from == to || self.link(from, to).up
     }
 
-    /// Cuts or mends everything to and from this member.
+    /// Cuts all links to and from this member, or restores them if `up` is set.
     pub fn isolate(&mut self, m: usize, up: bool) {
         for other in 0..self.links.len() {
             for (from, to) in [(m, other), (other, m)] {
@@ -75,7 +75,7 @@ impl Network {
         self.api.push(self.api.get(like).copied().unwrap_or(true));
     }
 
-    /// Mends all links. The loss and delay of the whole network stay.
+    /// Restores all links. The network-wide loss and delay stay.
     pub fn mend(&mut self) {
         for row in &mut self.links {
             row.fill(WHOLE);
@@ -83,7 +83,7 @@ impl Network {
         self.api.fill(true);
     }
 
-    /// Mends everything.
+    /// Restores all links, ends the network-wide loss and duplication, and limits the delay.
     pub fn heal(&mut self) {
         self.mend();
         self.loss = 0;

@@ -25,7 +25,7 @@ use crate::world::World;
 /// After a node is gone, its pods are removed after so long, and new ones wait for a node.
 const NODE_LOST: u64 = 7 * SECOND;
 
-/// What an operator saw when it last looked.
+/// An operator's cached view of the record and the write route.
 #[derive(Debug, Clone)]
 struct Look {
     at: u64,
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// The running process looks once more, and sees no changes after that for a while.
+    /// Restarts the operator with a view that is read once and then stays stale for a while.
     pub(crate) fn freeze_view_of_operators(&mut self) {
         let lag = self.dice.millis(13_000, 16_000);
         self.say(|| format!("FAULT a copy of the controller is {lag} ns behind"));
@@ -241,7 +241,7 @@ impl World {
             }
         }
         let paused = !copy.older && all.settings.paused;
-        // Its views are older, but the pods are listed now.
+        // The record and the route come from the cache, but the pods are listed afresh.
         if let Some(Look { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
             self.check_route(all, copy.older, &record, route);
             if !copy.older {
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// The settings as members get them. During a pause, they get only that. Members on lost nodes are asked to
+    /// The settings as members get them. During a pause, only `paused` changes. Members on lost nodes are asked to
     /// leave.
     fn render(&self, wanted: &Settings, told: &Settings, older: bool) -> Settings {
         if older {
@@ -376,8 +376,8 @@ impl World {
         }
     }
 
-    /// Creates a record. Only an older version does that for members that have data (K15). If one of them has
-    /// lost its memory at that moment, nobody can know better, and no protocol survives that.
+    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). Skipped unless every
+    /// member keeps the newest record: otherwise a member could not notice, and no protocol survives that.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

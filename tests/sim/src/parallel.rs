@@ -40,7 +40,6 @@ pub fn all<T: Send>(
     (results, seconds)
 }
 
-/// The number of cores.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }

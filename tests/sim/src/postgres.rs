@@ -122,7 +122,7 @@ impl World {
                 // It answers as soon as it is consistent, and still has WAL to replay.
                 let at = data.wal.end().saturating_sub(usize::try_from(behind).unwrap_or(0));
                 let stall = slow.then_some((now + until, at.max(data.consistent_at)));
-                // It has dice of its own, so that worlds without such a transaction stay the same.
+                // Use separate dice, so that seeds in which the standby accepts connections are unaffected (P29).
                 let mut dice = Dice::new(self.seed ^ record ^ 0x5A7E);
                 let silent = !self.calm && dice.permille(60);
                 let silent_until = if silent { now + dice.millis(2_000, 900_000) } else { 0 };
@@ -161,7 +161,7 @@ impl World {
     fn become_primary(&mut self, m: usize, record: u64, timeline: u32, names: Names) {
         let Some(member) = self.members.get_mut(m) else { return };
         let (epoch, id) = (member.promise.last_epoch, member.id());
-        // Most often at once; the first session after a start may take its time.
+        // The next transaction id is usually read at once, but the first session after a start may be slow.
         let mut dice = Dice::new(self.seed ^ record);
         let late = !self.calm && dice.permille(200);
         let fence_read_at = self.now + if late { dice.millis(5, 400) } else { 0 };
@@ -348,8 +348,7 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Replays what a `restore_command` would find that was not cleared: whole segments that a former leader
-    /// archived.
+    /// If `restore_command` was not cleared, replays the complete segments that a former leader archived.
     fn recover_from_archive(&mut self, m: usize) {
         if self.world_rules.strip_restore {
             return;
@@ -469,7 +468,7 @@ impl World {
         }
     }
 
-    /// A client reads from a random primary whose gate is open, even if it is deposed (S8).
+    /// A client reads from every primary whose gate is open, even a deposed one (S8).
     pub(crate) fn client_read(&mut self) {
         let next = self.dice.millis(50, 800);
         self.later(next, Event::ClientRead);
@@ -534,7 +533,7 @@ impl World {
         }
     }
 
-    /// Begins a fast stop: no new writes, a shutdown checkpoint, and its way to the standbys.
+    /// Begins a fast stop: refuses new writes, writes a shutdown checkpoint, and sends it to the standbys.
     pub fn stop_fast(&mut self, m: usize) {
         let record = self.id();
         let now = self.now;

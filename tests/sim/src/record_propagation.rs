@@ -56,7 +56,7 @@ impl World {
     /// Keeps the newest record that the member saw beside its promise (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
-        // On a slow disk, the record that is newest then is written later, if this agent still lives.
+        // A slow disk delays the write. If the agent still runs by then, it writes its newest record.
         let stalls = !self.calm && self.dice.permille(60);
         let until = if stalls { self.dice.millis(500, 4_000) } else { 0 };
         let agent = self.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
@@ -84,7 +84,7 @@ impl World {
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // The agent forgot every record that no turn has seen when a read showed none.
+            // When a read found the record missing, the agent dropped every record that no turn had seen.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {

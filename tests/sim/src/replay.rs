@@ -15,7 +15,7 @@ pub fn line(line: &Line<'_>) -> String {
     text
 }
 
-/// Replays a log of JSON lines ([`ha::decision_log::Line`]). Answers a text that says what was compared.
+/// Replays a log of JSON lines ([`ha::decision_log::Line`]). Returns a summary of what was compared.
 pub fn replay(text: &str) -> anyhow::Result<String> {
     let mut replay = Replay::default();
     let (mut decisions, mut starts, mut wins) = (0_u64, 0_u64, 0_u64);

@@ -18,7 +18,7 @@ pub struct Conn {
     pub standby_pg: u64,
     /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The master's index.
+    /// The primary's index.
     pub primary: usize,
     /// Its Postgres' life.
     pub primary_pg: u64,
@@ -26,9 +26,9 @@ pub struct Conn {
     pub sent: usize,
     /// When both ends could last reach each other.
     pub ok_at: u64,
-    /// No message overtakes another.
+    /// When the last message to the standby arrives, so that no later one overtakes it.
     pub to_standby: u64,
-    /// No message overtakes another.
+    /// When the last message to the primary arrives, so that no later one overtakes it.
     pub to_primary: u64,
 }
 

@@ -20,7 +20,7 @@ const RECOVERY: u64 = 60 * SECOND;
 /// How long the recovered cluster may still need for its last change, such as adding a member to the
 /// electorate.
 const SETTLING: u64 = 5 * SECOND;
-/// For so long, nothing is written then (L2).
+/// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
 
 /// How often a fault in focus comes; all others together come about 500 times.
@@ -49,7 +49,7 @@ pub struct Outcome {
     pub forced: u64,
     /// Records that somebody relied on and a human gave up.
     pub given_up: u64,
-    /// Writes of the record in the last ten seconds of a whole world.
+    /// Writes of the record in the last ten seconds, after the cluster has recovered.
     pub late_writes: u64,
     /// Nanoseconds in gaps of more than a second without an acknowledgement.
     pub gaps: u64,
@@ -66,7 +66,7 @@ pub struct Kind {
     pub faults: bool,
     /// The cluster is in asynchronous mode.
     pub asynchronous: bool,
-    /// Faults that come much more often than usual; in every second world no others do, and those less often.
+    /// Faults that are made much more frequent. Even seeds have only these faults, with longer pauses between them.
     pub focus: &'static [&'static str],
 }
 
@@ -76,7 +76,6 @@ impl Default for Kind {
     }
 }
 
-/// Runs one seed.
 pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> Outcome {
     run_without(seed, rules, world_rules, kind, &BTreeSet::new(), trace)
 }
@@ -167,8 +166,8 @@ fn go_on(world: &mut World, until: u64) {
     while world.violation.is_none() && world.now < until && world.step() {}
 }
 
-/// Judges that a recovered cluster writes nothing more, after its last change (L2). The record is excepted in
-/// asynchronous mode, where the lease is renewed. Answers how often the record was written.
+/// Checks that a recovered cluster writes nothing after it has settled, except for lease renewals in asynchronous mode
+/// (L2). Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
     go_on(world, FAULTS + RECOVERY + SETTLING);
     let (record, by_controllers, epoch) = (world.api.version, written(world), world.api.record.epoch);

@@ -187,20 +187,20 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             }
         }
         ["slow", name, "to", other, time] => {
-            // Everything arrives, in order, up to so much later.
+            // Messages are delayed by up to `time`; the delay loses none.
             let (from, to, most) = (member(world, name)?, member(world, other)?, duration(time)?);
             if let Some(link) = world.net.link_mut(from, to) {
                 link.delay = most / MS;
             }
         }
         ["keeps-late", name] => {
-            // What this agent sees of the record from now on is not on its disk before it ends.
+            // From now on, this agent writes none of the records that it sees to disk.
             let m = member(world, name)?;
             let agent = world.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
             agent.context("no agent")?.keeping = true;
         }
         ["late-checkpoint", name, time] => {
-            // The checkpoint after its promotion is not done before (P22).
+            // The checkpoint after this member's promotion takes `time` (P22).
             let (m, delay) = (member(world, name)?, duration(time)?);
             let data = world.members.get_mut(m).and_then(|member| member.data.as_mut());
             data.context("no data directory")?.late_checkpoint = Some(delay);
@@ -235,7 +235,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.api.hidden = Some(Hidden::Missing);
             world.api.place = None;
         }
-        // One copy of this version runs from now on.
+        // Starts one operator process of the current version.
         ["controller"] => world.start_operator(),
         ["record", "edited"] => world.api.hidden = Some(Hidden::Tampered),
         ["record", "restored", "epoch", epoch] => {
@@ -251,7 +251,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.restore_record(old, version);
         }
         ["record", "acks", acks] => {
-            // By hand, in place: neither the number of the write nor the mirrored fields tell.
+            // Edits the record by hand. Neither the generation nor the mirrored fields reveal the edit.
             world.api.newest = Some(world.api.record.clone());
             if let Some(newest) = world.api.record.electorates.last_mut() {
                 newest.acks = acks.parse()?;
@@ -284,7 +284,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no master");
         }
-        // A human looks for the old life of a leader that is up on another node, and finds that it has ended.
+        // A human confirms that the old life of a leader that moved to another node has ended.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {
@@ -309,7 +309,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             if let Some(member) = world.members.get_mut(m)
                 && let Some(data) = &mut member.data
             {
-                // What its leader had not flushed when it was rewound to it, and never will have.
+                // To become consistent, the copy needs WAL that its leader had not flushed and never will.
                 data.consistent_at = data.wal.end() + 1_000_000;
                 member.promise.catching_up = Some(data.wal.timeline());
             }

@@ -12,8 +12,8 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// A client commits on this primary: writes the record and begins its flush. Unless the commit is weak, it
-    /// waits for the members in the names. Answers the end of the record, or none when nobody could write it.
+    /// A client commits on this primary: writes the record and begins its flush. Unless the commit is weak, it waits
+    /// for the members in the names. Returns the end of the record, or `None` if it could not be written.
     pub(crate) fn commit_on(&mut self, m: usize, record: u64, weak: bool, flush: u64) -> Option<usize> {
         let now = self.now;
         let weak = weak && self.misreading != Some(Misreading::WeakCommitsWait);
@@ -73,8 +73,8 @@ impl World {
         self.later(5 * MS, Event::Connect { m, pg });
     }
 
-    /// Empties `primary_conninfo` and reloads the running standby. Its walreceiver ends at once, or while
-    /// replay is held up only after a while, in which it still acknowledges (P13).
+    /// Empties `primary_conninfo` and reloads the running standby. Its walreceiver usually ends at once. If replay is
+    /// blocked, the walreceiver lingers and keeps acknowledging (P13).
     pub(crate) fn detach(&mut self, m: usize) {
         let lingers = !self.calm && self.dice.permille(150);
         let ends = if lingers { self.dice.millis(5, 800) } else { 0 };

@@ -51,7 +51,6 @@ pub enum Outcome {
 /// What can be seen of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// What it is doing.
     pub doing: Doing,
     /// The timeline that it writes or replays; none when it does not answer.
     pub timeline: Option<u32>,
@@ -76,14 +75,13 @@ struct Transaction {
     ended: Option<Outcome>,
 }
 
-/// The servers.
 #[derive(Debug)]
 pub struct Servers {
     world: World,
     /// Rows by the record that committed them.
     rows: BTreeMap<u64, u32>,
     transactions: BTreeMap<u32, Transaction>,
-    /// Masters whose checkpointer stands still.
+    /// Primaries whose checkpointer is suspended.
     held: BTreeSet<usize>,
 }
 
@@ -133,7 +131,7 @@ impl Servers {
         self.world.members.len()
     }
 
-    /// The incarnation that stands in names.
+    /// The incarnation that identifies this server in `synchronous_standby_names`.
     pub fn incarnation(&self, m: usize) -> Incarnation {
         self.world.members.get(m).map_or(Incarnation(0), |member| member.promise.incarnation)
     }
@@ -146,7 +144,7 @@ impl Servers {
         let life = member.pg_life().unwrap_or(0);
         // The next commit flushes its record.
         self.write_other(m);
-        // No time passes, so that a frozen standby is still sent what a commit right after this writes.
+        // Do not advance time, so that a commit that follows is still sent to a frozen standby.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 
@@ -227,7 +225,7 @@ impl Servers {
         }
     }
 
-    /// The same, flushed and sent.
+    /// Writes a checkpoint record, flushes it, and sends it to the standbys.
     fn checkpoint(&mut self, m: usize) {
         self.write_other(m);
         let end = self.data(m).map_or(0, |data| data.wal.end());
@@ -236,7 +234,7 @@ impl Servers {
         }
     }
 
-    /// Sets the names of a running master, reloads and checkpoints, unless its checkpointer stands still.
+    /// Sets the names of a running primary and reloads. Also checkpoints, unless the checkpointer is suspended.
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
@@ -250,7 +248,7 @@ impl Servers {
         self.settle();
     }
 
-    /// The checkpointer of a master stops where it is, or goes on.
+    /// Suspends or resumes the checkpointer of a primary.
     pub fn hold_checkpointer(&mut self, m: usize, hold: bool) {
         if hold && !self.misreads(Misreading::NamesAtOnce) {
             self.held.insert(m);
@@ -289,7 +287,7 @@ impl Servers {
         if control {
             self.world.start_postgres(m, Some(names));
         } else {
-            // P24: nobody started it as a master on purpose.
+            // Without `standby.signal`, the server recovers along the control file's older timeline (P24).
             self.world.start_postgres(m, None);
             self.settle();
             self.world.set_names(m, names);
@@ -327,7 +325,7 @@ impl Servers {
         self.settle();
     }
 
-    /// Cuts or mends the way between two servers.
+    /// Cuts or restores the link between two servers.
     pub fn link(&mut self, a: usize, b: usize, up: bool) {
         for (from, to) in [(a, b), (b, a)] {
             if let Some(link) = self.world.net.link_mut(from, to) {
@@ -342,7 +340,7 @@ impl Servers {
         self.world.net.passes(a, b)
     }
 
-    /// Promotes a standby; so many ids above the next one are planted first (P11).
+    /// Promotes a standby after planting history files that make it skip `above` timelines (P11).
     pub fn promote(&mut self, m: usize, above: u32, names: Names) {
         let Some(timeline) = self.data(m).map(|data| data.wal.timeline().0 + 1 + above) else { return };
         self.world.plant(m, Timeline(timeline));
@@ -350,7 +348,7 @@ impl Servers {
         self.settle();
     }
 
-    /// Rewinds a stopped directory to a running master's.
+    /// Rewinds a stopped directory to a running primary's.
     pub fn rewind(&mut self, m: usize, from: usize) {
         let Some(source) = self.data(from).cloned() else { return };
         let (copies, keeps) =
@@ -367,7 +365,7 @@ impl Servers {
         }
     }
 
-    /// Replaces a stopped directory by a base backup of a running master.
+    /// Replaces a stopped directory by a base backup of a running primary.
     pub fn clone_from(&mut self, m: usize, from: usize) {
         self.checkpoint(from);
         self.settle();
@@ -389,7 +387,6 @@ impl Servers {
         self.settle();
     }
 
-    /// Whether replay is paused.
     pub fn is_paused(&self, m: usize) -> bool {
         self.world.members.get(m).and_then(Member::standby).is_some_and(StandbyState::is_paused)
     }
@@ -400,7 +397,7 @@ impl Servers {
         let Some(member) = self.world.members.get_mut(m) else { return };
         if freeze {
             member.pg_frozen = now + FROZEN;
-            // Nobody has missed it yet: what comes next is still sent to it.
+            // Stay below the replication timeout, so that the next WAL is still sent to this server.
             self.run_until(now + SECOND);
         } else {
             let end = member.pg_frozen;
@@ -418,7 +415,6 @@ impl Servers {
         self.world.members.get(m).and_then(|member| member.data.as_ref())
     }
 
-    /// What it is doing.
     pub fn doing(&self, m: usize) -> Doing {
         let Some(member) = self.world.members.get(m) else { return Doing::Down };
         match member.pod.as_ref().map(|pod| &pod.state) {
@@ -515,13 +511,13 @@ impl Servers {
         self.world.misreading == Some(misreading)
     }
 
-    /// Lets everything happen that is going to.
+    /// Runs the model until all delays and timeouts have passed.
     fn settle(&mut self) {
         self.run_until(self.world.now + SETTLES);
     }
 
     fn run_until(&mut self, end: u64) {
-        // Time passes although nothing else is left to happen: a look at a stream that never was.
+        // A keepalive for a nonexistent stream advances the time even if no other event is queued.
         self.world.queue.push(end, Event::Keepalive { conn: u64::MAX });
         let everybody: Vec<Incarnation> = (0..self.count()).map(|m| self.incarnation(m)).collect();
         while self.world.now < end && self.world.step() {

@@ -20,7 +20,7 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// The number of the first kinds of faults, whose weights come from the seed's own dice.
+/// The weights of this many leading entries of `FAULTS` come from the world's main dice.
 const FIRST_FAULTS: usize = 19;
 
 /// What a scenario's transcript shows.
@@ -48,7 +48,6 @@ pub struct World {
     pub queue: Queue,
     /// All randomness.
     pub dice: Dice,
-    /// The members.
     pub members: Vec<Member>,
     pub api: ApiServer,
     pub net: Network,
@@ -80,7 +79,6 @@ pub struct World {
     pub(crate) weak_usually: u64,
     /// The operator's processes. None where members learn of settings directly.
     pub operators: Option<Operators>,
-    /// The seed.
     pub seed: u64,
     /// Faults so far.
     pub fault_count: u64,
@@ -312,7 +310,7 @@ impl World {
         self.queue.push(self.now + delay, event);
     }
 
-    /// Until when the process is frozen that an event is for.
+    /// Until when the process that handles this event is frozen.
     fn frozen_until(&self, event: &Event) -> u64 {
         let agent = |m: usize| self.members.get(m).map_or(0, |member| member.agent_frozen);
         let pg = |m: usize| self.members.get(m).map_or(0, |member| member.pg_frozen);

@@ -18,9 +18,8 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Lets this member's primary go on as a zombie: with its agent when the whole pod was deleted by force,
-    /// without it when only the postmaster died. Answers the zombie's index, or none when the member is no
-    /// primary.
+    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force, without it if
+    /// only the postmaster died. Returns the zombie's index, or `None` if the member is not a primary.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -172,7 +171,7 @@ impl World {
         }
     }
 
-    /// Without that rule, a start finds the WAL of backends that still run.
+    /// Without the rule `end_every_process`, a starting server finds the WAL of old backends that still run.
     pub fn start_over_zombies(&mut self, m: usize) {
         let Some(boot) = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot)
         else {

@@ -1,5 +1,5 @@
-//! One seed is one world: whatever the process, the thread, the environment and the number of others at work, every
-//! event comes at the same time and everything said is the same. A failing seed that does not replay is worth nothing.
+//! A seed gives the same events at the same times and the same trace, whatever the process, the environment and the
+//! number of threads. Otherwise a failing seed could not be replayed.
 
 use std::fmt::Write;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! How long nothing is acknowledged when one leader fails in a quiet world: no seed may show a stall that the protocol
-//! itself makes, such as a retry with a long pause or two members that wait for each other.
+//! Measures how long no commit is acknowledged after the leader fails in a quiet world. Fails if the protocol itself
+//! causes a stall, such as a retry with a long pause or two members that wait for each other.
 //!
 //! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture` prints the distribution of more seeds.
 
@@ -58,7 +58,7 @@ fn until(world: &mut World, seed: u64, what: &str, done: impl Fn(&World) -> bool
     }
 }
 
-/// The longest time without an acknowledgement, nanoseconds, when the leader fails after so many restarts of its pod.
+/// The longest gap between acknowledgements, in nanoseconds, when `fault` follows `restarts` restarts of the leader.
 fn gap(seed: u64, fault: Fault, restarts: u64) -> u64 {
     let mut world = World::quiet(3, seed, Rules::default(), WorldRules::default());
     let mut longest = 0;
@@ -72,7 +72,7 @@ fn gap(seed: u64, fault: Fault, restarts: u64) -> u64 {
         fault.make(&mut world, leader);
         longest = 0;
         let mut last = world.oracle.acknowledged_at;
-        // What was under way may still be acknowledged, and then comes the gap.
+        // Commits in flight may still be acknowledged after the fault, before the gap begins.
         while world.now < broken + 5 * SECOND || world.oracle.acknowledged_at < broken + SECOND {
             assert!(
                 world.now < broken + 120 * SECOND && world.step(),

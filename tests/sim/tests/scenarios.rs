@@ -1,4 +1,4 @@
-//! Every scenario brings forth exactly the transcript that stands in its file. `UPDATE=1` writes what it brings forth.
+//! Every scenario produces exactly the transcript in its file. `UPDATE=1` rewrites the files.
 
 use std::path::Path;
 

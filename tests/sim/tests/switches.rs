@@ -1,4 +1,4 @@
-//! A program whose rules can be switched off can be told by its bytes, which is how released ones are checked.
+//! A program with switchable rules contains `MARK`. The check of released programs relies on that.
 
 #[test]
 fn the_simulator_has_the_mark_of_switchable_rules() {

@@ -1,4 +1,4 @@
-//! The traps that others fell into: the table in `docs/protocol-tests.md` and what the scenarios name are the same.
+//! The table of other projects' bugs in `docs/protocol-tests.md` lists the same bugs that the scenarios cite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -130,12 +130,12 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
     Some(lease_ends(ctx, millis).max(granted.unwrap_or_default()))
 }
 
-/// Remembers when this leader last said that it leads and every electable member heard it. Every peer that
-/// speaks counts as electable, because its settings may be newer than ours.
+/// Remembers the time of this leader's last announcement that every electable member confirmed. Every known peer counts
+/// as electable, because its settings may be newer than ours.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.turns);
-    // The old announcement may be repeated until this turn ends, so all announcements say it only from the
-    // second turn on.
+    // The previous announcement may be repeated until this turn ends. Only from the second turn on does every
+    // announcement say that this member leads.
     let again = std::mem::replace(&mut ctx.memory.led_turn, turn) + 1 == turn;
     let says_since = ctx.memory.says_since.take().unwrap_or(now);
     ctx.memory.says_since = again.then_some(says_since);

@@ -28,7 +28,7 @@ const SETTLED: Duration = Duration::from_secs(1);
 /// How far behind a standby may be when it is added: a few seconds of heavy writing.
 const CAUGHT_UP: u64 = 16 << 20;
 
-/// Remembers how each standby's stream does, and since when the names are in force.
+/// Remembers the health of each standby's stream, and since when the names are in force.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {

@@ -32,8 +32,8 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Whether PostgreSQL does not answer and was a primary when it last did. If it has never answered this agent,
-/// whether this life has led, after a time in which it could have answered.
+/// Whether PostgreSQL does not answer and was a primary when it last did. A server that has never answered this agent
+/// counts as a primary after `fence`, if the promise says that this life has led.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {

@@ -19,7 +19,7 @@ use super::context::{DecisionContext, names_for};
 use super::standby::leader_opens_first_until;
 use super::{asynchronous, electorate_change, fencing, forced_promotion, switchover};
 
-/// From so many electorates on, the leader gives them as a reason (§2).
+/// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
 const MANY: usize = 8;
 
 /// Runs when the record names this life, and its PostgreSQL is out of recovery on the recorded timeline.

@@ -91,9 +91,9 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // A member that must rewind first cannot acknowledge before the epoch is committed (I12). In a
-        // switchover the winner is known before the others have sealed themselves, so those count, too, that
-        // are about to and whose log is not longer than this one.
+        // A member that must rewind first cannot acknowledge before the epoch is committed (I12). In a switchover the
+        // winner is known before the others have sealed themselves, so a member also counts if it is about to seal and
+        // its log is not longer than the winner's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

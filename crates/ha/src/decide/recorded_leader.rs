@@ -1,4 +1,4 @@
-//! What the member does that the record names as the leader (§4 "every start as primary").
+//! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
 //! It starts as a primary only with the proof of a swap that was just won, and with the recorded timeline in
 //! its control file. It raises the epoch by itself only when no older process of its volume can still lead. In
@@ -27,7 +27,7 @@ use super::switchover;
 
 /// How long the standbys of a crashed leader have to elect one of them, before it starts again itself.
 const GRACE: Duration = Duration::from_secs(1);
-/// The same time when enough of them are sealed already.
+/// Replaces `GRACE` when enough standbys are sealed already.
 const ELECTION: Duration = Duration::from_secs(3);
 
 pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
@@ -72,9 +72,9 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
-/// Whether the proof of a win may still arrive: a watch can show a won record before the request is answered. A
-/// member that sealed itself meanwhile would have to win again. One that released its term could lead in it a
-/// moment later, beside whoever believed that.
+/// Whether the proof of a win may still arrive: a watch can show a won record before the request is answered. If the
+/// member sealed itself meanwhile, it would have to win again. If it released its term, it could still lead in that
+/// term a moment later, beside a successor that relied on the release.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()

@@ -12,7 +12,7 @@ use crate::types::Instant;
 /// After so many renewals, the holder removes all other candidates from the list. Those that still run add
 /// themselves again.
 const ROLL_CALL: u32 = 60;
-/// The most candidates that one waits for.
+/// A candidate waits for at most this many better candidates.
 const RANKS: u32 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +31,6 @@ enum Known {
 /// Why a candidate cannot step down.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotInOffice {
-    /// This candidate does not lead.
     #[error("this candidate does not lead")]
     NotLeading,
     /// Nobody of that name stands for election.
@@ -42,13 +41,11 @@ pub enum NotInOffice {
 /// What is known of the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen<'a> {
-    /// The record.
     pub record: &'a Record,
     /// When its holder counts as gone, unless it renews the Lease. None when nobody holds it.
     pub expires: Option<Instant>,
 }
 
-/// One candidate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Candidate {
     me: String,
@@ -82,8 +79,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one pod
-    /// are two candidates. Its name is the same, its priority 1, and it does not list itself.
+    /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one pod are
+    /// two candidates. By default its name is `me`, its priority is 1, and it does not list itself.
     pub fn new(me: impl Into<String>, times: Times) -> Self {
         let me = me.into();
         Self {
@@ -135,12 +132,10 @@ impl Candidate {
         self
     }
 
-    /// Who this candidate is.
     pub fn identity(&self) -> &str {
         &self.me
     }
 
-    /// Its times.
     pub fn times(&self) -> &Times {
         &self.times
     }
@@ -243,7 +238,7 @@ impl Candidate {
         }
         let replace = |content| Next::Ask(Request::Replace { on: record.version.clone(), content });
         if self.leads(now) {
-            // The Lease was made anew under its holder: still its own term.
+            // The Lease was recreated while this candidate leads, so its term continues.
             return replace(Content { epoch: Some(self.epoch), ..self.content_as_holder(Some(record)) });
         }
         if self.stands(now) && now >= due {
@@ -584,8 +579,8 @@ impl Candidate {
 
 #[cfg(test)]
 impl Candidate {
-    /// Forgets what changes no decision of the test, other than that it may read at any time, so that there are
-    /// fewer states.
+    /// Resets times and counters to reduce the number of states. In the test, they only affect when the candidate
+    /// reads.
     pub(super) fn forget_times(&mut self) {
         (self.confirmed, self.learnt, self.renewed_at) = (None, Instant(0), Instant(0));
         (self.failures, self.renewals) = (0, 0);

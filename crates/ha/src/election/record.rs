@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::types::{Instant, Version};
 
-/// One who stands for election.
+/// A candidate's entry in the Lease.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Candidacy {
     /// The name that applications see.
     pub name: String,
-    /// The higher, the sooner it takes a free Lease. Never 0: who does not stand is not listed.
+    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because observers are not listed.
     pub priority: u32,
 }
 
@@ -39,7 +39,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Kubernetes' versions of one kind are decimal numbers that grow, over deletions too; `None` if this is none.
+    /// The version as a number, if it is one. Versions of one Kubernetes kind grow, even across deletions.
     pub(super) fn number(&self) -> Option<u64> {
         self.version.0.parse().ok()
     }
@@ -67,14 +67,14 @@ pub enum Request {
     Create(Content),
     /// Replace it on this very version.
     Replace {
-        /// The version.
+        /// The version that the Lease must still have.
         on: Version,
         /// The new content.
         content: Content,
     },
 }
 
-/// What came of it.
+/// The outcome of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Answer {
     /// A read found this.
@@ -83,9 +83,9 @@ pub enum Answer {
     Missing,
     /// The write took place; this is the new version.
     Written(Version),
-    /// The write did not take place now: another version is there, which may be one's own.
+    /// The write conflicted with another version, which may be this candidate's own earlier write.
     Lost,
-    /// Nobody knows.
+    /// The request may or may not have taken effect.
     Unknown,
 }
 

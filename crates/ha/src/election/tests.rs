@@ -65,7 +65,7 @@ struct World {
     /// Requests whose sender gave up and which may still land.
     late: Vec<Option<Request>>,
     deleted: bool,
-    /// Writes that were tried: each has a stamp of its own, so without a bound there would be no end of worlds.
+    /// The number of attempted writes. Each has its own stamp, so the state space is infinite without a bound.
     tried: u64,
 }
 
@@ -108,7 +108,7 @@ impl World {
         self.candidates.iter().filter(|candidate| candidate.leads(Instant(self.now))).count()
     }
 
-    /// The candidates are alike, so it is no loss that the first write is always the first one's.
+    /// The candidates are symmetric, so letting candidate 0 make the first write loses no case.
     fn may_write(&self, candidate: usize, bounds: Bounds) -> bool {
         self.register.writes < bounds.writes
             && self.tried < bounds.writes + bounds.in_vain
@@ -127,7 +127,7 @@ impl World {
         if self.now < bounds.time {
             push(&|world| world.now += 1);
         }
-        // At the first moment only, and of one candidate's requests only: fewer worlds, and no other kind of them.
+        // Delete the Lease only at time 0: a later deletion adds states, but no new kind of state.
         if bounds.deletion && !self.deleted && self.leaders() > 0 && self.now == 0 {
             push(&|world| {
                 world.deleted = true;
@@ -147,7 +147,7 @@ impl World {
                     if let Next::Ask(request) = self.candidates[i].next(now)
                         && (request == Request::Read || self.may_write(i, bounds))
                     {
-                        // A read takes no time here: what it misses later is what compare-and-swap finds.
+                        // A read takes no time here, because the compare-and-swap detects any later change.
                         push(&|world| {
                             if request == Request::Read {
                                 let answer = world.register.land(&request);
@@ -191,8 +191,8 @@ impl World {
     }
 }
 
-/// Walks everything within the bounds; returns how many worlds there are, how many handed over, and the first with
-/// two leaders.
+/// Explores all states within the bounds. Returns the number of states, the number in which the second candidate leads,
+/// and the first state with two leaders.
 fn explore(times: Times, rules: Rules, bounds: Bounds) -> (usize, usize, Option<World>) {
     let mut seen = HashSet::new();
     // Worlds are kept by their 64-bit hash: a collision would hide one, once in 10^12 at this size.
@@ -313,7 +313,7 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     assert!(one.leads(second(18)) && !one.leads(second(19)));
 }
 
-/// Found by the simulator: a Lease that was made, held and deleted between two reads.
+/// A Lease may be created, held and deleted between two reads.
 #[test]
 fn a_lease_that_is_missing_again_is_waited_for_again() {
     let mut one = candidate();
@@ -324,7 +324,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     assert_eq!(asked(&one, second(20)), None);
 }
 
-/// Found by the simulator: two empty Leases, one after the other, look alike but for their versions.
+/// Two successive empty Leases differ only in their versions.
 #[test]
 fn an_empty_lease_in_the_place_of_an_empty_one_is_waited_for_anew() {
     let mut one = candidate();
@@ -355,7 +355,7 @@ fn a_leader_makes_a_deleted_lease_again_in_its_own_term() {
     assert_eq!((content.holder.as_deref(), content.epoch), (Some("a"), Some(5)));
 }
 
-/// Found by the simulator: two attempts with one stamp, and a follower that saw the first took the second for its silence.
+/// If two attempts had the same stamp, a candidate that saw the first would miss the second renewal.
 #[test]
 fn each_attempt_is_another_renewal() {
     let mut one = leading(0);

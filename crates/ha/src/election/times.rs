@@ -8,7 +8,7 @@ use std::time::Duration;
 /// How far a candidate's boot-time clock may deviate from the true rate without harm: 10 %, fast or slow.
 pub const CLOCK_RATE_PERMILLE: u32 = 100;
 
-/// How long things take.
+/// The timeouts and intervals of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Times {
     pub(super) ttl: Duration,
@@ -36,9 +36,7 @@ pub enum InvalidTimes {
 }
 
 impl Times {
-    /// The shortest TTL.
     pub const SHORTEST: Duration = Duration::from_secs(1);
-    /// The longest TTL.
     pub const LONGEST: Duration = Duration::from_secs(3600);
 
     /// The times that belong to a TTL: renewed each third of it, calls of at most a sixth, a deadline at four fifths, which
@@ -95,7 +93,7 @@ impl Times {
         self.retry
     }
 
-    /// Bound of one call, which whoever makes it must keep.
+    /// The timeout of one API call, which the caller must enforce.
     pub fn call(&self) -> Duration {
         self.call
     }

@@ -8,7 +8,7 @@ use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Somebody deletes or edits the record; a human mends it.
+    /// Somebody deletes or edits the record.
     pub(super) fn damage_record(&mut self) {
         let why = if self.dice.permille(500) { Hidden::Missing } else { Hidden::Tampered };
         self.lose_record(why);

@@ -1,9 +1,9 @@
 //! Faults that are triggered by a rare event, such as a step of a promotion or a swap that has just taken
 //! effect.
 //!
-//! A random fault meets such a window of milliseconds in one world of a thousand, a triggered one in most. It
-//! does only what could happen by chance: a crash, a cut connection, or an answer that is lost or late.
-//! `mutation.rs` tells which rules are only missed in such windows.
+//! A random fault hits such a window of milliseconds in one world of a thousand, a triggered one in most. It does only
+//! what could happen by chance: a crash, a cut connection, or a lost or late answer. `mutation.rs` lists the rules that
+//! matter only in such windows.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -200,7 +200,7 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::Leader });
     }
 
-    /// Lets one standby fall behind. Answers when the next part is due.
+    /// Lets one standby fall behind. Returns the delay until the next part of the fault.
     fn slow_down(&mut self, leader: usize, less: usize) -> u64 {
         let slow = self.dice.between(300, 2_000);
         self.say(|| format!("FAULT pg-{leader} to pg-{less}: {slow} ms slower"));
@@ -227,8 +227,8 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::TwoLeft(left, less) });
     }
 
-    /// Whether a fault waits for this event and fires. It then uses its own dice, until [`World::restore_dice`]
-    /// gives the world its own back.
+    /// Whether a trigger for this event fires. If so, the world uses the trigger's dice until [`World::restore_dice`]
+    /// is called.
     pub(super) fn fires_trigger(&mut self, moment: Moment, permille: u64) -> bool {
         if self.calm {
             return false;
@@ -307,7 +307,7 @@ impl World {
         }
     }
 
-    /// This member's lease was renewed. Answers how late the member is told, if it is.
+    /// Called when this member has renewed its lease. Returns the delay of the answer, if a fault delays it.
     pub(crate) fn on_lease_renewed(&mut self, m: usize) -> Option<u64> {
         if self.fires_trigger(Moment::Renewed, 800) {
             self.say(|| format!("FAULT pg-{m}: Postgres is killed, the answer to its renewal is late"));
@@ -440,7 +440,7 @@ impl World {
                 self.wake_agent(m);
             }
             FollowUp::Forgets(m) => {
-                // PID 1 leaves PostgreSQL alone for so long. Sometimes it is killed, too.
+                // The agent restarts before PID 1 would kill PostgreSQL. Sometimes the fault kills PostgreSQL, too.
                 let (delay, gone) = (self.dice.millis(1_000, 1_900), self.dice.permille(500));
                 self.forgetful = Some(m);
                 self.kill_agent_for(m, delay);
@@ -469,7 +469,7 @@ impl World {
         }
     }
 
-    /// The record was written, and nobody has heard of it yet. Answers how late its writer is told, if it is.
+    /// Called right after a write of the record. Returns the delay of the writer's answer, if a fault delays it.
     pub(crate) fn on_record_written(&mut self, m: usize, purpose: Purpose) -> Option<u64> {
         let often = match purpose {
             Purpose::Win | Purpose::Force => 800,

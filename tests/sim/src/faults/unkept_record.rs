@@ -1,8 +1,8 @@
 //! An electorate is widened, and the record is deleted before anybody has written that to disk.
 //!
-//! That needs four things within a few seconds. The leader's disk is slow. The others do not read the record.
-//! Only a new standby acknowledges by the new names. And the agents that know better die before the record is
-//! restored. Each could happen by chance. Only here is the rule `names-before-keeping` missed.
+//! Four things must happen within seconds: the leader's disk is slow, the other members do not read the record, only a
+//! new standby acknowledges under the new names, and the agents that know the write die before the record is restored.
+//! Each could happen by chance. Only this fault exposes the mutation `names-before-keeping`.
 
 use crate::dice::{MS, SECOND};
 use crate::event::Event;

@@ -1,9 +1,8 @@
 //! Members start on each other's volumes, because two claims were mixed up by hand or by a restore.
 //!
-//! A member's identity is its volume's incarnation and its pod's name. So it is neither of the two that the
-//! record names, its seal counts for no electorate, and nobody relies on either volume (§2). Nothing may be
-//! lost, and the cluster recovers when the leader has added the two members anew, or when the volumes are
-//! exchanged again.
+//! A member's identity is its volume's incarnation and its pod's name, so the record names neither of the two new
+//! pairs. Their seals count for no electorate, and nobody relies on either volume (§2). Nothing may be lost, and the
+//! cluster recovers when the leader has added the two members anew, or when the volumes are swapped back.
 
 use ha::MemberId;
 

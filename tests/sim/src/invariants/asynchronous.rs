@@ -8,8 +8,8 @@ use ha::{Handover, Record};
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` in the world of this seed, in records: two seconds of writing, which decides elections, or so much
-/// that it never does.
+/// `maxLag` for this seed, in records: either two seconds of writes, which affects elections, or so large that it never
+/// does.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }

@@ -59,7 +59,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // The time stays: the members that could confirm it then prove that nobody else led before.
+                    // Never move the time back: an earlier confirmation still proves that nobody else led until then.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(
@@ -78,7 +78,7 @@ impl World {
         let member = self.members.get(m)?;
         let agent = member.pod.as_ref()?.agent.as_ref()?;
         let (primary, known) = (member.primary()?, agent.known.as_ref()?);
-        // The record that it uses when somebody has restored an older one.
+        // If somebody has restored an older record, the agent uses the one in its promise.
         let kept = member.promise.last_record.as_ref().filter(|kept| known.record.is_older_than(kept));
         let record = kept.unwrap_or(&known.record);
         let stands = member.agent_frozen.max(member.pg_frozen) > self.now || agent.busy.is_some();

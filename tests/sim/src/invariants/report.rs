@@ -10,7 +10,7 @@ impl World {
     /// Judges a seal report: the seal is on disk, no stream is left, and this is the end of the log (I2).
     pub(crate) fn judge_reported(&mut self, m: usize, report: &SealReport) {
         let Some(member) = self.members.get(m) else { return };
-        // The directory may be given up at the same moment. It had this end.
+        // The directory may have been wiped since the report was made; then there is nothing to compare.
         let Some(data) = &member.data else { return };
         let pg = member.pg_life();
         let streams =

@@ -41,7 +41,7 @@ impl World {
             let members = one.members.iter().map(|id| id.incarnation).collect();
             self.holders(&members, primary.first, first) >= one.acks as usize
         });
-        // While they change, some processes use the old ones and some the new ones.
+        // While the names change, some processes use the old ones and some the new ones.
         let used = [Some(&primary.names), primary.next_names.as_ref()];
         let unknown = used.into_iter().flatten().find(|names| !self.is_recorded(names));
         let wrong = if let Some(names) = unknown {

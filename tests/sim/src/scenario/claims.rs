@@ -87,12 +87,12 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         }
         ["cloning", name] => busy(world, name)? == Some(LongAct::Clone),
         ["acknowledged"] => world.now.saturating_sub(world.oracle.acknowledged_at) <= SECOND,
-        // The last commit that was acknowledged was so by this member.
+        // This member acknowledged the most recent commit.
         ["acknowledges", name] => {
             let last = world.oracle.acknowledged_on.and_then(|m| world.members.get(m));
             last.map(|member| &member.name) == Some(&real(world, name)?.name)
         }
-        // The recorded leader has all that was acknowledged, in a right order.
+        // The recorded leader has every acknowledged commit, in a valid order.
         ["kept"] => world.wrong_by_clients().is_none(),
         // Its log is the beginning of the other's, and shorter.
         ["behind", name, other] => {
@@ -104,7 +104,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
             let (ends, _, common) = logs(world, name, other)?;
             common < ends
         }
-        // Its log is longer, by numbers alone.
+        // Its log is longer than the other's, whatever the content.
         ["longer", name, other] => {
             let (ends, others, _) = logs(world, name, other)?;
             ends > others
@@ -113,7 +113,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
     })
 }
 
-/// The member of this name, not what still runs of an older life.
+/// The member of this name, ignoring zombies.
 fn real<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
     let name = MemberName(name.to_owned());
     world

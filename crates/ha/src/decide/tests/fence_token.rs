@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What a member sees that has just won epoch 2, and its memory with the proof of it.
+/// The view of a member that has just won epoch 2, and its memory with the fence token.
 fn winner() -> (View, Memory) {
     let before = candidate(record(), at(1, 50), Some((Epoch(2), at(1, 40))));
     let won = swap(&decide_late(&before)).expect("wins").clone();
@@ -47,7 +47,7 @@ fn a_promotion_is_waited_for_until_it_has_come_to_nothing() {
     ));
     let under_way = decide(&mut memory, &View { promoting: true, ..view.clone() }, NOW);
     assert!(!under_way.released && under_way.suspects.is_none(), "{under_way:?}");
-    // It failed: nobody else can know so soon, and its proof is used up.
+    // The promotion failed and the token is used up. Only this member knows that yet, so it releases the term.
     let failed = decide(&mut memory, &view, NOW);
     assert!(failed.released && failed.suspects == Some(Epoch(2)), "{failed:?}");
 }

@@ -4,7 +4,7 @@ use super::*;
 
 const LEASE: Duration = Duration::from_secs(15);
 
-/// The record of a term of `pg-0` that is a lease.
+/// The record of an asynchronous term led by `pg-0`.
 fn leads_record() -> Record {
     let electorates = vec![electorate(0, &[], 0)];
     Record { lease_millis: Some(15_000), written: Some(Lsn(90)), electorates, ..record() }
@@ -38,7 +38,7 @@ fn renewal(decision: &Decision) -> Option<&Swap> {
     })
 }
 
-/// Its agent renews at `NOW`, or thinks that it does; what it wants is won at once.
+/// Makes the agent renew its lease at `NOW`, and confirms the swap at once.
 fn renewed(memory: &mut Memory, view: &mut View) {
     memory.lease_from = Some((Version("6".into()), Instant(NOW.0 - 5_000_000_000)));
     let decision = decide(memory, view, NOW);
@@ -92,12 +92,12 @@ fn what_others_write_prolongs_nothing() {
 fn a_renewal_counts_from_its_first_try() {
     let (mut memory, mut view) = (Memory::default(), leads());
     renewed(&mut memory, &mut view);
-    // The next one is not answered, and tried again on the same snapshot: which try took effect nobody knows.
+    // The next renewal gets no answer and is retried on the same snapshot. Either try may have taken effect.
     let (first, second) = (NOW.after(Duration::from_secs(5)), NOW.after(Duration::from_secs(9)));
     assert!(renewal(&decide(&mut memory, &view, first)).is_some());
     let decision = decide(&mut memory, &view, second);
     memory.won(renewal(&decision).expect("again").clone().won(Version("9".into())));
-    // Told again, it is no news.
+    // Reporting the same win again must not extend the lease.
     let token = renewal(&decision).expect("again").clone().won(Version("9".into()));
     let _ = decide(&mut memory, &view, second);
     memory.won(token);
@@ -108,8 +108,8 @@ fn a_renewal_counts_from_its_first_try() {
     assert!(decide(&mut memory, &view, last).actions.iter().any(stops));
 }
 
-/// `pg-0` renewed at `NOW`, and every second after it everybody but for `change` confirms what it has just said; when it
-/// stops.
+/// The second at which `pg-0` stops. It renews at `NOW`, and both peers then confirm it every second, unless `change`
+/// alters the view.
 fn stops_after(seconds: u64, change: impl Fn(u64, &mut View)) -> Option<u64> {
     let (mut memory, mut view) = (Memory::default(), leads());
     renewed(&mut memory, &mut view);
@@ -135,7 +135,7 @@ fn without_the_api_server_a_leader_leads_on_while_everybody_confirms_it() {
     assert_eq!(stops_after(120, silent), Some(63), "two tenths of its lease");
     let anew = |second, view: &mut View| {
         if second == 60 {
-            // Its pod was made anew, and has heard nobody yet.
+            // The peer's pod was recreated and has heard nobody yet.
             view.peers.get_mut(&id(2).name).expect("heard").confirmed_at = None;
         }
     };
@@ -175,7 +175,7 @@ fn who_hears_the_holder_of_a_lease_elects_nobody_for_a_while() {
     assert!(elects(minute, minute.after(Duration::from_secs(11))));
 }
 
-/// `pg-1` is sealed at `mine`, the lease of `pg-0` is long over; whether it wins.
+/// Whether `pg-1` wins when it is sealed at `mine` and the lease of `pg-0` expired long ago.
 fn wins(mine: Position, change: impl FnOnce(&mut View)) -> bool {
     let mut record = leads_record();
     record.written = Some(Lsn(1000));

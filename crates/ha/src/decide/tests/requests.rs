@@ -1,11 +1,11 @@
-//! What a human or the controller asks for: forced promotions, a pause; and records that somebody put back.
+//! Forced promotions, a paused operator, and old records that somebody restored.
 
 use super::*;
 use crate::decision::Refusal;
 use crate::record::DataLoss;
 use crate::settings::Forced;
 
-/// `pg-1`, sealed, alone, 40 bytes behind what the leader had told, asked to lead by force after epoch 1.
+/// `pg-1` is sealed, alone, and 40 bytes behind the leader's announced position. It is forced to lead after `epoch`.
 fn asked(epoch: u64) -> View {
     let mut view = candidate(record(), at(1, 50), None);
     view.settings.forced = Some(Forced { member: id(1).name, epoch: Epoch(epoch) });
@@ -182,7 +182,7 @@ fn the_proof_of_a_renewal_starts_nothing() {
     assert_eq!(decide(&mut memory, &down, NOW).actions, [], "the others may elect first");
 }
 
-/// patroni#3662: what rests on a member needs its seal, whether it may lead or not.
+/// An election needs the seals of the electorate's members, even of those that may not lead (patroni#3662).
 #[test]
 fn a_voter_that_may_lead_no_more_seals_and_does_not_stand() {
     let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
@@ -192,7 +192,7 @@ fn a_voter_that_may_lead_no_more_seals_and_does_not_stand() {
     let mut sealed = candidate(record(), at(1, 50), Some((Epoch(2), at(1, 40))));
     sealed.settings.electable.remove(&id(1).name);
     assert_eq!(swap(&decide_late(&sealed)), None);
-    // Where nothing rests on it, it stays on its stream.
+    // A member that is in no electorate keeps streaming.
     let mut other = record();
     other.electorates = vec![electorate(0, &[2], 1)];
     let mut view = View { record: known(other), ..view };

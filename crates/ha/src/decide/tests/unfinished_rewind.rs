@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// `pg-1` was rewound to `pg-0`'s timeline 1 and started with it; the record is of `pg-2`, on this timeline.
+/// `pg-1` was rewound to `pg-0` on timeline 1 and started as its standby. The record now names `pg-2`, on `timeline`.
 fn rewound(timeline: u32, postgres: Postgres) -> View {
     let mut record = record();
     record.epoch = Epoch(2);

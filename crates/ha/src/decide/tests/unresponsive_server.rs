@@ -1,4 +1,4 @@
-//! A leader whose Postgres says nothing to its agent, and one that stops it only to go on.
+//! A leader whose PostgreSQL does not answer its agent, and a leader that restarts its PostgreSQL.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn silent() -> Postgres {
     Postgres::Unknown { why: "no answer within a second".into() }
 }
 
-/// `pg-0` has led until now, and its Postgres says nothing any more.
+/// `pg-0` has led until now, and its PostgreSQL has stopped answering.
 fn fell_silent(record: Record) -> (Memory, View) {
     let leads = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Open)));
     let mut memory = Memory::default();
