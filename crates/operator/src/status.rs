@@ -128,7 +128,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
     if record.handover.is_some() {
         return Phase::SwitchingOver;
     }
-    if !inputs.is_writable() {
+    if !inputs.observed.facts.writable {
         return if facts.members.is_empty() { Phase::Stopped } else { Phase::FailingOver };
     }
     match inputs.progress {

@@ -31,7 +31,7 @@ pub mod release;
 mod restore_source;
 
 use choices::EarlierChoices;
-use cluster::{ValidatedCluster, owner_reference, read_service, write_service};
+use cluster::{ValidatedCluster, owner_reference};
 use image_update::ImageReport;
 use refusal::{Refusal, Refusals};
 
@@ -203,7 +203,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 }
 
 fn check_services(cluster: &str, spec: &PostgresClusterSpec) -> Result<(), Refusal> {
-    let (write, read) = (write_service(cluster, spec), read_service(cluster, spec));
+    let (write, read) = (spec.services.write_name(cluster), spec.services.read_name(cluster));
     let headless = names::headless_service(cluster);
     for name in [&write, &read] {
         if *name == headless {

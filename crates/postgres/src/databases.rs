@@ -292,7 +292,7 @@ pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(
 /// session applies: the server's `statement_timeout` would end the wait as if a standby had answered.
 async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
     const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
-    Ok(session.batch("create a commit wait for standbys", WAIT).await?)
+    Ok(session.batch("make a commit wait for standbys", WAIT).await?)
 }
 
 /// Whether this is the database of the entry: by its OID or, if a crash came before that was recorded, by its owner.

@@ -244,7 +244,9 @@ impl World {
         // The record and the route come from the cache, but the pods are listed afresh.
         if let Some(Look { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
             self.check_route(all, copy.older, &record, route);
-            if !copy.older {
+            let writable =
+                record.leader.as_ref().is_some_and(|leader| route == Some((record.epoch, leader.boot)));
+            if !copy.older && writable {
                 self.check_lost_nodes(all, &record);
             }
         }

@@ -18,8 +18,9 @@ fn faults_break_no_invariant() {
 
 /// Seeds that failed once. A change of the simulator makes other worlds of them, so the first has a scenario as well,
 /// `former-leader-acknowledges-late`. In the second a leader raises its epoch while its pod is deleted by force. In the
-/// third a leader removes the WAL that a rewound member needs.
-const FAILED_ONCE: [u64; 3] = [772_977, 1_797_942_928, 7412];
+/// third a leader removes the WAL that a rewound member needs. In the fourth a user restores an old record while
+/// the node of the leader is gone.
+const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 
 #[test]
 fn seeds_that_failed_once_break_no_invariant() {

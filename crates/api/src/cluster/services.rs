@@ -6,7 +6,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Size, schema, size::cel_at_least};
+use crate::{Size, names, schema, size::cel_at_least};
 
 /// The Services of a cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +27,18 @@ pub struct Services {
     /// Whether both Services get an IPv4 and an IPv6 address, as in any Service. By default they get one address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
+}
+
+impl Services {
+    /// The name of the Service that leads to the leader.
+    pub fn write_name(&self, cluster: &str) -> String {
+        self.write.name.clone().unwrap_or_else(|| names::write_service(cluster))
+    }
+
+    /// The name of the Service that leads to the standbys.
+    pub fn read_name(&self, cluster: &str) -> String {
+        self.read.name.clone().unwrap_or_else(|| names::read_service(cluster))
+    }
 }
 
 /// How many IP families a Service has.

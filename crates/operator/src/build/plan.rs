@@ -184,6 +184,7 @@ pub(crate) mod tests {
             replicas: Some(n),
             members: (0..n).map(|ordinal| (format!("pg-{ordinal}"), member(ordinal))).collect(),
             leader: Some("pg-0".into()),
+            writable: true,
             in_any_electorate: standbys.clone(),
             in_current_electorate: standbys,
             acks: u32::from(n > 1),

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kubernetes::endpoint_slices::Route;
 
-use crate::validate::cluster::{ValidatedCluster, owner_reference, read_service, write_service};
+use crate::validate::cluster::{ValidatedCluster, owner_reference};
 
 /// The routes of `pgwrite` and `pgread`, in this order.
 pub fn routes(cluster: &ValidatedCluster) -> [Route; 2] {
@@ -20,7 +20,7 @@ pub fn routes(cluster: &ValidatedCluster) -> [Route; 2] {
 pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[Route; 2]> {
     let (namespace, name) = (cluster.namespace()?, cluster.name_any());
     let owner = owner_reference(cluster)?;
-    let services = [write_service(&name, &cluster.spec), read_service(&name, &cluster.spec)];
+    let services = [cluster.spec.services.write_name(&name), cluster.spec.services.read_name(&name)];
     Some(services.map(|service| route(&namespace, &name, service, owner.clone())))
 }
 

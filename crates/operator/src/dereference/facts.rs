@@ -12,7 +12,11 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::ResourceExt as _;
-use kubernetes::{nodes::NodeLookup, pods::PodFacts};
+use kubernetes::{
+    endpoint_slices::{IpFamily, slice_name},
+    nodes::NodeLookup,
+    pods::PodFacts,
+};
 
 use super::{objects::ObservedObjects, obstacle::Obstacle};
 
@@ -32,6 +36,8 @@ pub struct ClusterFacts {
     pub refused_pods: BTreeMap<String, Obstacle>,
     /// The leader in the record; `None` when there is none or the record is not known.
     pub leader: Option<String>,
+    /// Whether that leader accepts writes.
+    pub writable: bool,
     /// Whether the record is known and says that there never was data.
     pub uninitialised: bool,
     /// Members in any electorate of the record.
@@ -149,6 +155,7 @@ impl ClusterFacts {
             .and_then(|set| set.spec.replicas)
             .and_then(|replicas| u32::try_from(replicas).ok());
         let refused = observed.warnings.iter().filter(|(pod, _)| observed.pod(pod).is_none());
+        let members = member_facts(cluster, observed, now);
         Self {
             instances: u32::try_from(cluster.spec.instances).unwrap_or(1),
             planned_members: observed
@@ -156,7 +163,8 @@ impl ClusterFacts {
                 .map(|it| it.members.into_keys().collect())
                 .unwrap_or_default(),
             replicas,
-            members: member_facts(cluster, observed, now),
+            writable: is_writable(cluster, observed, &members),
+            members,
             refused_pods: refused.map(|(pod, why)| (pod.clone(), Obstacle::of_refused_pod(why))).collect(),
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
             uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
@@ -204,6 +212,27 @@ pub fn is_unscheduled(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let refused = |condition: &PodCondition| condition.type_ == "PodScheduled" && condition.status == "False";
     !assigned && conditions.into_iter().flatten().any(refused)
+}
+
+/// Whether the leader is ready, and `pgwrite` leads to it in the record's epoch. A leader opens that route only after a
+/// write of its own has succeeded (§4 step 8).
+fn is_writable(
+    cluster: &PostgresCluster,
+    observed: &ObservedObjects,
+    members: &BTreeMap<String, MemberFacts>,
+) -> bool {
+    let Some(record) = observed.known_record() else { return false };
+    let Some(leader) = &record.leader else { return false };
+    let service = cluster.spec.services.write_name(&cluster.name_any());
+    let is_open = |family| {
+        observed.slice(&slice_name(&service, family)).is_some_and(|slice| {
+            slice.epoch == Some(record.epoch)
+                && slice.endpoints.iter().any(|(uid, _)| uid.as_deref() == Some(leader.pod_uid.as_str()))
+        })
+    };
+    let is_ready =
+        members.get(&leader.name.0).is_some_and(|member| member.ready && member.uid == leader.pod_uid);
+    is_ready && (is_open(IpFamily::V4) || is_open(IpFamily::V6))
 }
 
 /// The standbys with a current copy in asynchronous mode, which records no electorate: those that the leader

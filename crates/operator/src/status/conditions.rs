@@ -69,7 +69,7 @@ fn ready(inputs: &StatusInputs<'_>) -> Wanted {
         }
         RecordRead::Known(snapshot) => match &snapshot.record().leader {
             None => first_primary(inputs),
-            Some(leader) if inputs.is_writable() => Wanted::new(
+            Some(leader) if inputs.observed.facts.writable => Wanted::new(
                 types::READY,
                 true,
                 reasons::WRITABLE,

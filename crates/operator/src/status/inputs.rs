@@ -1,14 +1,12 @@
 //! The results of the other steps, as far as the status reports them.
 
 use api::{Pinned, conditions::reasons};
-use kube::ResourceExt as _;
-use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
 use crate::{
     apply::Applied,
     build::{DesiredCluster, plan::actions::Progress},
     dereference::ObservedCluster,
-    validate::{Validation, cluster::write_service, image_update::ImageReport, refusal::Refusal},
+    validate::{Validation, image_update::ImageReport, refusal::Refusal},
 };
 
 #[derive(Debug)]
@@ -78,23 +76,5 @@ impl<'a> StatusInputs<'a> {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.observed.facts.instances == 0 && self.observed.facts.members.is_empty()
-    }
-
-    /// Whether the leader accepts writes: it is ready, and `pgwrite` leads to it in the current epoch. A
-    /// leader opens that route only after a write of its own succeeded (§4 step 8).
-    pub(super) fn is_writable(&self) -> bool {
-        let ObservedCluster { cluster, objects, facts, .. } = self.observed;
-        let Some(record) = objects.known_record() else { return false };
-        let Some(leader) = &record.leader else { return false };
-        let service = write_service(&cluster.name_any(), &cluster.spec);
-        let is_open = |family| {
-            objects.slice(&slice_name(&service, family)).is_some_and(|slice| {
-                slice.epoch == Some(record.epoch)
-                    && slice.endpoints.iter().any(|(uid, _)| uid.as_deref() == Some(leader.pod_uid.as_str()))
-            })
-        };
-        let member = facts.members.get(&leader.name.0);
-        let is_ready = member.is_some_and(|member| member.ready && member.uid == leader.pod_uid);
-        is_ready && (is_open(IpFamily::V4) || is_open(IpFamily::V6))
     }
 }

@@ -46,12 +46,12 @@ pub struct ValidatedCluster {
 impl ValidatedCluster {
     /// Name of the Service that leads to the leader.
     pub fn write_service(&self) -> String {
-        write_service(&self.name, &self.spec)
+        self.spec.services.write_name(&self.name)
     }
 
     /// Name of the Service that leads to the standbys.
     pub fn read_service(&self) -> String {
-        read_service(&self.name, &self.spec)
+        self.spec.services.read_name(&self.name)
     }
 
     pub fn superuser_login(&self) -> SuperuserLogin {
@@ -82,16 +82,6 @@ impl ValidatedCluster {
     pub fn pods(&self, replicas: u32) -> Vec<String> {
         (0..replicas).map(|ordinal| names::pod(&self.name, ordinal)).collect()
     }
-}
-
-/// Name of the Service that leads to the leader of a cluster, also of one whose spec is refused.
-pub fn write_service(cluster: &str, spec: &PostgresClusterSpec) -> String {
-    spec.services.write.name.clone().unwrap_or_else(|| names::write_service(cluster))
-}
-
-/// Name of the Service that leads to the standbys of a cluster, also of one whose spec is refused.
-pub fn read_service(cluster: &str, spec: &PostgresClusterSpec) -> String {
-    spec.services.read.name.clone().unwrap_or_else(|| names::read_service(cluster))
 }
 
 /// The reference by which an object belongs to a cluster; `None` for one that no API server has seen.

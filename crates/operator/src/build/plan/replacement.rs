@@ -2,7 +2,7 @@
 //!
 //! A volume on a node's own disk ties its member to that node. It is given up only when the Node is gone or
 //! declared out of service, or after `failover.replaceAfter`. Besides, the member's copy of the data must
-//! provably not be needed (S6): another member leads, this one is in no electorate, and enough standbys for a
+//! provably not be needed (S6): another member accepts writes, this one is in no electorate, and enough standbys for a
 //! commit are ready. Pods that a kubelet may still run are left alone, for example those of an unreachable
 //! node. The tests have one case for each precondition.
 
@@ -125,6 +125,10 @@ fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> 
     if facts.in_any_electorate.contains(pod) {
         return Some(("it is still in the electorate".to_owned(), true));
     }
+    // A record that was restored from a backup can name a former leader, which is ready as a standby.
+    if !facts.writable {
+        return Some((format!("the leader {leader} does not accept writes"), false));
+    }
     let needed = facts.acks.max(1) as usize;
     let good = facts.in_current_electorate.iter().filter(|name| *name != pod && is_ready(name)).count();
     (good < needed).then(|| {
@@ -240,6 +244,11 @@ mod tests {
         assert!(held(&facts).contains("the leader pg-0 is not ready"));
         facts.members.remove("pg-0");
         assert!(held(&facts).contains("the leader pg-0 is not ready"));
+    }
+
+    #[test]
+    fn s6_the_leader_must_accept_writes() {
+        assert!(held(&ClusterFacts { writable: false, ..gone() }).contains("pg-0 does not accept writes"));
     }
 
     #[test]
