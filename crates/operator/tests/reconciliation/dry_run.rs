@@ -72,7 +72,7 @@ fn desired(spec: &str) -> DesiredCluster {
 }
 
 async fn refusal(calls: &Calls, desired: &DesiredCluster) -> Result<Option<String>, CallError> {
-    find_refusal(calls, &at_rest(), desired.members(false)).await
+    Box::pin(find_refusal(calls, &at_rest(), desired.members(false))).await
 }
 
 #[tokio::test]

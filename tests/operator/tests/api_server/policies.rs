@@ -190,7 +190,7 @@ async fn k18_a_member_changes_the_label_role_of_a_pod_and_nothing_else() {
     allowed(&member, &world::POD, role("replica")).await;
 }
 
-/// Unrelated ServiceAccounts may also have names that end in `-member`.
+/// Unrelated service accounts may also have names that end in `-member`.
 #[tokio::test]
 async fn a_stranger_called_member_is_not_hindered() {
     let (world, _operator) = formed("strangers").await;
