@@ -305,7 +305,7 @@ spec:
                     description: Restores everything into a temporary cluster again and again, and checks it there.
                     properties:
                       cron:
-                        description: Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` for Sundays at 04:00, or `@weekly`.
+                        description: Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
                         maxLength: 128
                         minLength: 1
                         type: string
@@ -316,8 +316,8 @@ spec:
                         type: string
                       sql:
                         description: |-
-                          SQL that must hold in the restored database, such as `select count(*) > 0 from orders`. `bootstrap.restore.checks` says how it
-                          is run.
+                          SQL that must hold in the restored database, such as `select count(*) > 0 from orders`.
+                          `bootstrap.restore.checks` says how it is run.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -394,8 +394,8 @@ spec:
                     properties:
                       builtinLocale:
                         description: |-
-                          Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By default
-                          that of `locale`.
+                          Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By
+                          default that of `locale`.
                         maxLength: 64
                         minLength: 1
                         pattern: ^[A-Za-z0-9_.-]+$
@@ -423,8 +423,8 @@ spec:
                         type: string
                       icuLocale:
                         description: |-
-                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15; later
-                          ones follow `locale` by default.
+                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15;
+                          later ones follow `locale` by default.
                         maxLength: 128
                         minLength: 1
                         pattern: ^[A-Za-z0-9_@=;-]+$
@@ -437,7 +437,7 @@ spec:
                         pattern: ^[A-Za-z0-9_.@-]+$
                         type: string
                       localeProvider:
-                        description: Whose rules sort text.
+                        description: The provider of collations.
                         enum:
                         - libc
                         - icu
@@ -455,13 +455,13 @@ spec:
                           rule: self != 'postgres' && self != 'public' && self != 'none' && !self.startsWith('pg_') && !self.startsWith('matriarch')
                       sql:
                         description: |-
-                          SQL that runs once, as superuser in the application's database, before any client gets in: file by file in this order.
-                          If a statement fails, the cluster is not made: correct the file, and it begins anew.
+                          SQL files that run once, in this order, as superuser in the application's database, before clients can connect.
+                          If a statement fails, the cluster is not created; correct the file, and the bootstrap starts again.
                         items:
                           description: A file with SQL, in the cluster's namespace.
                           properties:
                             configMap:
-                              description: It is in a ConfigMap.
+                              description: Reads the file from a ConfigMap.
                               properties:
                                 key:
                                   description: The key.
@@ -478,7 +478,7 @@ spec:
                               - name
                               type: object
                             secret:
-                              description: It is in a Secret, since it holds passwords, for example.
+                              description: Reads the file from a Secret, for example because it contains passwords.
                               properties:
                                 key:
                                   description: The key.
@@ -503,8 +503,8 @@ spec:
                       walSegmentSize:
                         default: 4Mi
                         description: |-
-                          Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has copied the
-                          last file and its standbys have fetched it, which takes longer with large files. Small files are more numerous.
+                          Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has
+                          copied the last file and its standbys have fetched it. Large files slow that down; small ones are more numerous.
                         maxLength: 24
                         minLength: 1
                         type: string
@@ -519,8 +519,8 @@ spec:
                       rule: '!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == ''builtin'')'
                   restore:
                     description: |-
-                      The data of another cluster, from its backups. Takes precedence over `init`, which then says only for which role and
-                      database the Secret `<cluster>-app` is.
+                      Restores the data of another cluster from its backups. Takes precedence over `init`, which then only names the
+                      role and the database of the Secret `<cluster>-app`.
                     properties:
                       backup:
                         description: The backup to begin with, such as `20261224-150150F`. By default the last one before the target.
@@ -644,8 +644,8 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      `quorum`: no acknowledged write is lost in a failover. `async`: some may be, at most `maxLag` of what was
-                      known to be written, and what a primary that was cut off acknowledged after that.
+                      `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that was known
+                      to be written, plus any writes that an isolated primary acknowledged after that.
                     enum:
                     - quorum
                     - async
@@ -694,9 +694,9 @@ spec:
                     type: object
                   replaceAfter:
                     description: |-
-                      How long a member's pod may find no node before its volume is given up and it is cloned on another node; never when
-                      left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for this. Nothing
-                      is given up while the member's copy may be needed.
+                      How long a member's pod may find no node before its volume is given up and it is cloned on another node; never
+                      when left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for
+                      this. Nothing is given up while the member's copy may be needed.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -749,8 +749,8 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether there is one: members and operator alone reach port 8009, no pod reaches port 8007, and all other ports
-                      stay open. There is none while another NetworkPolicy selects members.
+                      Whether to create the policy: only members and the operator reach port 8009, no pod reaches port 8007, and all
+                      other ports stay open. It is not created while another NetworkPolicy selects members.
                     type: boolean
                 type: object
               paused:
@@ -768,9 +768,9 @@ spec:
                   hba:
                     description: |-
                       Lines of `pg_hba.conf`. They come after those that the operator needs and before the default, which lets
-                      everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the Unix
-                      socket is the agent's, and none that reads another file (`@file`). An option can take its value from a Secret, such as
-                      `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+                      everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the
+                      Unix socket is the agent's, and none that reads another file (`@file`). An option can take its value from a
+                      Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
                     items:
                       maxLength: 512
                       minLength: 1
@@ -781,7 +781,7 @@ spec:
                     - message: 'postgres.hba: each item is one line that begins with host, hostssl, hostnossl, hostgssenc or hostnogssenc, ends without a backslash and reads no @file, such as hostssl all all 10.0.0.0/8 scram-sha-256'
                       rule: self.all(line, line.matches('^(host|hostssl|hostnossl|hostgssenc|hostnogssenc)[ \\t][^\\x00-\\x08\\x0a-\\x1f]*$') && !line.matches('\\\\[ \\t]*$') && !line.matches('[ \\t,]"*@'))
                   hbaSecret:
-                    description: The Secret whose keys `$(key)` stands for in options of `hba`.
+                    description: The Secret with the values for `$(key)` in options of `hba`.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -814,9 +814,9 @@ spec:
                     type: array
                   superuserLogin:
                     description: |-
-                      From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too. When left
-                      out, new clusters have `local`; one that was made before this field existed keeps `network`, and the condition
-                      `SuperuserOverNetwork` says so.
+                      From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too.
+                      When left out, new clusters have `local`; one that was made before this field existed keeps `network`, and the
+                      condition `SuperuserOverNetwork` says so.
                     enum:
                     - local
                     - network
@@ -1627,8 +1627,8 @@ spec:
                 properties:
                   maintenanceWindows:
                     description: |-
-                      When such a roll-out may begin, each such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`; at any time
-                      without one. Without days it is every day, without a time zone UTC. What you change in the spec does not wait for it.
+                      When such a roll-out may begin, such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`; any time
+                      if empty. Days default to every day, the time zone to UTC. Changes of the spec do not wait for a window.
                     items:
                       maxLength: 128
                       minLength: 1
@@ -1641,8 +1641,8 @@ spec:
                   strategy:
                     default: automatic
                     description: |-
-                      `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when the annotation
-                      `matriarch.dev/restarted-at` changes.
+                      `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when the
+                      annotation `matriarch.dev/restarted-at` changes.
                     enum:
                     - automatic
                     - manual
@@ -1671,7 +1671,7 @@ spec:
                 description: The state of the WAL archive and of the backups. Written by the leading agent.
                 properties:
                   clusterUid:
-                    description: The directory of this cluster in its repositories, which `bootstrap.restore.clusterUid` of another cluster asks for.
+                    description: This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid` to this.
                     maxLength: 63
                     type: string
                   repositories:
@@ -1681,7 +1681,7 @@ spec:
                       description: Archive and backups in one repository.
                       properties:
                         backups:
-                          description: The backups in the repository, oldest first, and only the last ones of very many. Missing until the leader has read them.
+                          description: The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
                           items:
                             description: A backup in a repository.
                             properties:
@@ -1748,7 +1748,7 @@ spec:
                           maxItems: 256
                           type: array
                         failed:
-                          description: Backups that PostgresBackups asked for in vain.
+                          description: Backups that PostgresBackups requested and that failed.
                           items:
                             description: A backup that somebody asked for and that was not made.
                             properties:
@@ -1823,8 +1823,8 @@ spec:
                           type: string
                         restorableUntil:
                           description: |-
-                            The latest time that can be restored, brought up to date every five minutes. There is nothing to restore after it while
-                            nobody writes.
+                            The latest time that can be restored, updated every five minutes. While no client writes, there is nothing to
+                            restore after it.
                           format: date-time
                           type: string
                         running:
@@ -1901,11 +1901,11 @@ spec:
                   description: The leader's report on one role or database.
                   properties:
                     digest:
-                      description: Digest of what it asked for then.
+                      description: Digest of the request that this report is about.
                       maxLength: 64
                       type: string
                     error:
-                      description: Why PostgreSQL does not have it as asked for.
+                      description: Why the request could not be applied in PostgreSQL.
                       maxLength: 512
                       type: string
                     otherPassword:
@@ -2009,8 +2009,8 @@ spec:
                     type: string
                   lostBytes:
                     description: |-
-                      Bytes of acknowledged WAL that were lost: none in mode `quorum`, what is known of it in `async`, and in a promotion that
-                      was forced.
+                      Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and after a
+                      forced promotion.
                     format: int64
                     type: integer
                   reason:
@@ -2037,8 +2037,8 @@ spec:
                   properties:
                     certificates:
                       description: |-
-                        Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced, the
-                        operator waits until each member reports the digest of the published ones.
+                        Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced,
+                        the operator waits until each member reports the digest of the published ones.
                       maxLength: 64
                       type: string
                     divergedWal:
@@ -2077,7 +2077,7 @@ spec:
                       maxLength: 1024
                       type: string
                     passwordsDiffer:
-                      description: Describes each Secret of the cluster whose password does not log in, why, and what to do. Only the leader reports it.
+                      description: Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader reports it.
                       maxLength: 1024
                       type: string
                     pendingRestart:
@@ -2145,8 +2145,8 @@ spec:
                 type: string
               pinned:
                 description: |-
-                  Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members may write the
-                  status.
+                  Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members
+                  may write the status.
                 properties:
                   agentImage:
                     description: Image of the agent. It changes only together with another reason to replace the members (K12).
@@ -2187,7 +2187,7 @@ spec:
                         description: Whether everything was restored and every check held.
                         type: boolean
                       restoredUntil:
-                        description: When the last transaction committed that was restored.
+                        description: Commit time of the last restored transaction.
                         format: date-time
                         type: string
                       startedAt:
@@ -2203,14 +2203,14 @@ spec:
                     description: The drill that runs.
                     properties:
                       obstacle:
-                        description: What keeps it from going on. If it lasts, the drill has failed.
+                        description: Why the drill is blocked. If it stays blocked, it fails.
                         properties:
                           message:
-                            description: What it is.
+                            description: Description of the obstacle.
                             maxLength: 1024
                             type: string
                           since:
-                            description: Since when there is one.
+                            description: When the drill became blocked.
                             format: date-time
                             type: string
                         required:
@@ -2226,7 +2226,7 @@ spec:
                     type: object
                 type: object
               restored:
-                description: Where the restore ended that this cluster was made by. Written once, by the member that restored.
+                description: The end point of the restore that created this cluster. Written once, by the member that restored.
                 properties:
                   lastCommit:
                     description: When the last transaction committed. Missing if there was none after the backup.

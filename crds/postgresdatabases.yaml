@@ -59,7 +59,7 @@ spec:
                     minLength: 1
                     type: string
                   namespace:
-                    description: Its namespace. By default that of this object; any other one needs `spec.databaseNamespaces` of the PostgresCluster.
+                    description: Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -74,7 +74,7 @@ spec:
                 - Delete
                 type: string
               extensions:
-                description: Extensions in the database. One that another needs comes before it. None is ever dropped.
+                description: Extensions in the database. List each one after those that it depends on. Extensions are never dropped.
                 items:
                   description: An extension.
                   properties:
@@ -85,8 +85,8 @@ spec:
                       type: string
                     schema:
                       description: |-
-                        The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension that only a
-                        superuser can make.
+                        The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension
+                        that only a superuser can make.
                       maxLength: 63
                       minLength: 1
                       type: string

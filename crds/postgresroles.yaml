@@ -60,7 +60,7 @@ spec:
                     minLength: 1
                     type: string
                   namespace:
-                    description: Its namespace. By default that of this object; any other one needs `spec.databaseNamespaces` of the PostgresCluster.
+                    description: Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -68,7 +68,7 @@ spec:
                 - name
                 type: object
               database:
-                description: The database in the addresses of the role's Secret. By default the one that is called like the role.
+                description: The database in the URIs of the role's Secret. By default the one with the name of the role.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-z_][a-z0-9_-]*$

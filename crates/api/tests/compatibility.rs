@@ -9,7 +9,7 @@ use samples::{assert_says, samples, text};
 use serde_json::{Value, json};
 
 /// CEL rules that changed since a release and were shown to refuse nothing new. A test cannot derive that from a text.
-const SHOWN_TO_BE_WIDER: [&str; 8] = [
+const SHOWN_TO_BE_WIDER: [&str; 9] = [
     // The released rules, which refuse a change only once there is data.
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass))",
@@ -17,10 +17,12 @@ const SHOWN_TO_BE_WIDER: [&str; 8] = [
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap))",
     // Replaces `minimum: 15`, to give a better message.
     "self >= 15",
+    // The released rule, which also accepts 0 instances.
+    "self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances",
     // Only about fields that no released version had.
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
     "!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == 'builtin')",
-    "!has(self.bootstrap.restore) || (has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
+    "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
 ];
 
 /// Upper limits: a greater one accepts more.

@@ -66,6 +66,8 @@ pub(crate) struct ClientOptions {
     pub(crate) observe: Vec<String>,
     /// Connects with this Secret instead of the cluster's own.
     pub(crate) secret: Option<String>,
+    /// The entry of the Secret to connect with, instead of `libpq-uri`.
+    pub(crate) secret_key: Option<&'static str>,
 }
 
 /// A running client.
@@ -263,6 +265,7 @@ fn manifest(world: &World, cluster: &Cluster, options: &ClientOptions, id: &str,
         arguments.extend(["--read-host", host]);
     }
     let secret = options.secret.clone().unwrap_or_else(|| names::app_secret(&cluster.name));
+    let key = options.secret_key.unwrap_or("libpq-uri");
     let selector = options.node.as_ref().map(|node| json!({"kubernetes.io/hostname": node}));
     json!({
         "metadata": {"name": pod, "labels": {"app": "matriarch-client"}},
@@ -282,7 +285,7 @@ fn manifest(world: &World, cluster: &Cluster, options: &ClientOptions, id: &str,
                 "image": world.client_image,
                 "imagePullPolicy": "IfNotPresent",
                 "args": arguments,
-                "env": [{"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": "libpq-uri"}}}],
+                "env": [{"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}],
                 "ports": [{"containerPort": PORT}],
                 "resources": {"requests": {"memory": "32Mi"}},
                 "securityContext": {

@@ -143,6 +143,8 @@ fn apiserver(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<
             "rules": [{"level": "None", "nonResourceURLs": ["/readyz*", "/livez*", "/healthz*"]}, {"level": "Metadata"}]})
         .to_string(),
     )?;
+    // OpenShift enables this plugin. A rig without nodes tests our own policies, whose refusals it would hide.
+    let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),
         "kube-apiserver".into(),
@@ -157,8 +159,7 @@ fn apiserver(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<
         format!("--service-account-signing-key-file={}", pki("accounts.key")),
         "--service-account-issuer=https://kubernetes.default.svc.cluster.local".into(),
         "--authorization-mode=Node,RBAC".into(),
-        // OpenShift enables the second one.
-        "--enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement".into(),
+        format!("--enable-admission-plugins=NodeRestriction{owner_check}"),
         format!("--kubelet-client-certificate={}", pki("kubelet-client.crt")),
         format!("--kubelet-client-key={}", pki("kubelet-client.key")),
         format!("--kubelet-certificate-authority={}", pki("ca.crt")),

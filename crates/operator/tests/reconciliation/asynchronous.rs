@@ -58,9 +58,7 @@ fn observed() -> ObservedObjects {
 }
 
 fn facts_of(cluster: &PostgresCluster, observed: &ObservedObjects) -> ClusterFacts {
-    let mut facts = ClusterFacts::new(cluster, observed, now());
-    facts.replicas = Some(3);
-    facts
+    ClusterFacts { replicas: Some(3), writable: true, ..ClusterFacts::new(cluster, observed, now()) }
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl Server {
         let mut state = self.0.lock().unwrap();
         let mut parts = path.split('/').skip_while(|part| *part != "namespaces").skip(1);
         let namespace = parts.next().unwrap();
-        let plural = parts.next().unwrap().to_owned();
+        let plural = parts.next()?.to_owned();
         let Some(name) = parts.next() else {
             let all = state.0.range(format!("{plural}/")..format!("{plural}0")).map(|it| it.1.clone());
             let items: Vec<_> = all.filter(|object| object["metadata"]["namespace"] == namespace).collect();

@@ -43,9 +43,8 @@ async fn change_versions(world: &World, release: &Release, tree: &Path, namespac
         let change = json!({"metadata": {"name": name}, "spec": {"instances": instances}});
         let cluster = Cluster::from_example(world, namespace, "minimal.yaml", &change).await?;
         wait_for_agents(world, &cluster, instances, ":earlier").await?;
-        let client =
-            Client::start(world, &cluster, &ClientOptions { only_kept: true, ..ClientOptions::default() })
-                .await?;
+        let options = ClientOptions { only_kept: true, secret_key: Some("uri"), ..ClientOptions::default() };
+        let client = Client::start(world, &cluster, &options).await?;
         running.push((start_times(world, &cluster, &client).await?, cluster, instances, client));
     }
     let image = running[0].1.look(world).await?.leader_pod()?.image.clone().context("a pod has no image")?;
