@@ -25,7 +25,7 @@ fn at_creation() -> Vec<Case> {
         ),
         (spec(json!({"version": 20})), &["spec.version", "19"]),
         (spec(json!({"version": "seventeen"})), &["spec.version", "numeric"]),
-        (spec(json!({"instances": 0})), &["spec.instances", "1"]),
+        (spec(json!({"instances": -1})), &["spec.instances", "greater than or equal to 0"]),
         (spec(json!({"instances": 17})), &["spec.instances", "16"]),
         (spec(json!({"durability": {"mode": "sync"}})), &["spec.durability.mode", "quorum", "async"]),
         (spec(json!({"durability": {"acks": 3}})), &["durability.acks", "write instances - 1 or less"]),
