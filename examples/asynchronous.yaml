@@ -4,7 +4,7 @@
 #
 #   kubectl apply -f examples/asynchronous.yaml
 #   kubectl wait postgrescluster/fast --for=condition=Ready --timeout=5m
-#   kubectl get lease fast                                               # renewed by the master
+#   kubectl get lease fast                                               # renewed by the leader
 #   kubectl delete pod -l matriarch.dev/cluster=fast,role=master --force --grace-period=0
 #   kubectl get postgrescluster fast -o jsonpath='{.status.lastFailover}'
 apiVersion: matriarch.dev/v1alpha1

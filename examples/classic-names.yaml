@@ -4,8 +4,8 @@
 #   kubectl apply -f examples/classic-names.yaml
 #   kubectl wait postgrescluster/classic --for=condition=Ready --timeout=5m
 #   kubectl get services pgwrite pgread
-#   kubectl get endpointslices -l kubernetes.io/service-name=pgwrite     # one address: the master's
-#   kubectl get endpointslices -l kubernetes.io/service-name=pgread      # the followers within maxLag
+#   kubectl get endpointslices -l kubernetes.io/service-name=pgwrite     # one address: the primary's
+#   kubectl get endpointslices -l kubernetes.io/service-name=pgread      # the standbys within maxLag
 #
 # Applications connect to host=pgwrite with the user and password of the Secret classic-app.
 apiVersion: matriarch.dev/v1alpha1
@@ -21,5 +21,5 @@ spec:
       name: pgwrite
     read:
       name: pgread
-      # A follower that is further behind serves no reads.
+      # A standby that is further behind serves no reads.
       maxLag: 16Mi

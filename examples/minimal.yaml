@@ -7,7 +7,7 @@
 #   kubectl get pods -l matriarch.dev/cluster=pg -L role
 #   kubectl get secret pg-app -o jsonpath='{.data.uri}' | base64 -d      # what applications connect with
 #
-# See the master move:
+# See the primary move:
 #   kubectl delete pod -l matriarch.dev/cluster=pg,role=master
 #   kubectl get pods -l matriarch.dev/cluster=pg -L role --watch
 apiVersion: matriarch.dev/v1alpha1

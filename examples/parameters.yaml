@@ -1,5 +1,5 @@
 # Settings of PostgreSQL. What a reload can change is reloaded; what needs a restart is restarted member by member, the
-# master last and in place, which takes a second. Settings that the operator owns (fsync, synchronous_standby_names, wal_level,
+# primary last and in place, which takes a second. Settings that the operator owns (fsync, synchronous_standby_names, wal_level,
 # …) are refused with a message that says so.
 #
 #   kubectl apply -f examples/parameters.yaml

@@ -1,4 +1,4 @@
-# Two members. A commit waits for the other one; when that one is gone for shrinkAfter, the master goes on alone and the
+# Two members. A commit waits for the other one; when that one is gone for shrinkAfter, the primary goes on alone and the
 # other is not electable until it has caught up again: writes survive the loss of either, and nothing acknowledged is
 # lost. `whenShort: block` would rather stop writes than have one copy only.
 #

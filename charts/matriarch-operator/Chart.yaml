@@ -1,6 +1,6 @@
 apiVersion: v2
 name: matriarch-operator
-description: A PostgreSQL operator; its databases elect their master without it
+description: A PostgreSQL operator; its databases elect their leader without it
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -429,7 +429,7 @@ fn the_kubelet_is_answered_at_once_however_many_idle_connections_came_before() {
 }
 
 #[test]
-fn a_pod_that_ends_lets_the_agent_hand_over() {
+fn a_pod_that_ends_lets_the_agent_switch_over() {
     let mut member = Member::start(Stage { scene: "steady", ..Stage::default() });
     member.eventually("Postgres starts", 10 * SECOND, |m| m.pids().len() == 3);
     member.signal(Signal::TERM);

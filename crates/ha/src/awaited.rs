@@ -37,7 +37,7 @@ awaited! {
     HumanForHalfRewound = "a human: a half-rewound directory is the recorded leader's",
     Standbys = "the standbys, which may elect one of them",
     Successor = "a successor that holds everything",
-    NextHandover = "half a minute after a hand-over that came to nothing",
+    NextSwitchover = "half a minute after a hand-over that came to nothing",
     FreshWin = "an election: recorded, but without proof of a fresh win",
     ElectionAfterStream = "an election: the stream was opened again after the win",
     ElectionAfterMove = "an election: the log does not end where it was won",

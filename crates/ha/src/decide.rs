@@ -189,15 +189,15 @@ fn observe(ctx: &mut DecisionContext<'_>) {
         ctx.memory.epoch_seen = Some((record.epoch, now));
         ctx.memory.leader_at = Some(now);
         ctx.memory.satisfied_since = None;
-        ctx.memory.handover_since = None;
+        ctx.memory.switchover_since = None;
         if ctx.memory.repair.is_some_and(|(epoch, _)| epoch != record.epoch) {
             ctx.memory.repair = None;
         }
     }
     if record.handover.is_some() {
-        ctx.memory.handover_since.get_or_insert(now);
+        ctx.memory.switchover_since.get_or_insert(now);
     } else if !record.names(&view.member) {
-        ctx.memory.handover_since = None;
+        ctx.memory.switchover_since = None;
     }
     if view.terminating && ctx.memory.terminating_since.is_none() {
         ctx.memory.terminating_since = Some(now);

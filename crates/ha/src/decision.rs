@@ -46,7 +46,7 @@ pub enum Reason {
     LeaderSilent {
         millis: u64,
     },
-    /// The leader says that its PostgreSQL is gone, or that it hands over.
+    /// The leader says that its PostgreSQL is gone, or that it switches over.
     LeaderReleased,
     /// Too few other members suspect the leader (pre-vote).
     SuspicionNotShared {

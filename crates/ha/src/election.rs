@@ -1,7 +1,7 @@
 //! Leader election between equal processes by compare-and-swap on one Lease, without a database.
 //!
 //! The elector uses it for any application, and the operator for its replicas. It decides when to read, take,
-//! renew, hand over and release the Lease, and until when this candidate may act. Time is an argument, always
+//! renew, transfer and release the Lease, and until when this candidate may act. Time is an argument, always
 //! by the candidate's own clock. A candidate takes over when *it* has seen no renewal for the TTL *in the
 //! record*. It acts only until a deadline that counts from *before* the request that is known to have
 //! succeeded. The clocks of two machines are never compared.

@@ -66,11 +66,11 @@ pub struct Memory {
     /// The streams of this leader's standbys.
     pub(crate) standbys: BTreeMap<Incarnation, Track>,
     /// When a switchover was first seen or wanted.
-    pub(crate) handover_since: Option<Instant>,
+    pub(crate) switchover_since: Option<Instant>,
     /// When the leader of this epoch first reported the end of its log.
     pub(crate) ended_since: Option<(Epoch, Instant)>,
     /// When the last switchover failed.
-    pub(crate) handover_failed: Option<Instant>,
+    pub(crate) switchover_failed: Option<Instant>,
     /// When the termination of this pod was first seen.
     pub(crate) terminating_since: Option<Instant>,
     /// When an uninitialised record was first seen.

@@ -62,7 +62,7 @@ pub struct Settings {
     pub priorities: BTreeMap<MemberName, i32>,
     /// The members that may be elected.
     pub electable: BTreeSet<MemberName>,
-    /// Members that are about to be removed or restarted. They hand over when they lead, and are not added to
+    /// Members that are about to be removed or restarted. They switch over when they lead, and are not added to
     /// an electorate.
     pub leaving: BTreeSet<MemberName>,
     /// The operator is paused, so `leaving` is void. Elections go on, and so does everything that a quorum or a

@@ -16,7 +16,7 @@ pub struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs the controller until it is told to stop or no longer leads.
+    /// Runs the operator until it is told to stop or no longer leads.
     Run(RunArgs),
 }
 

@@ -185,7 +185,7 @@ impl CrashScenario {
 
     async fn switch_over(self, cluster: &TestCluster, from: &str, to: &str) -> anyhow::Result<()> {
         cluster.apply_settings(TestSettings { away: &[from], ..DEFAULT_SETTINGS });
-        self.until(cluster, "the hand-over", |record| {
+        self.until(cluster, "the switchover", |record| {
             record.leader.as_ref().is_some_and(|it| it.name.0 == to) && record.fence_xid.is_some()
         })
         .await?;

@@ -109,7 +109,7 @@ async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<(
     .await?;
     drop(throttle);
     let (took, served) = (began.elapsed(), cluster.writer.acknowledged() - before);
-    println!("slow work: handed over after {:.1} s, {served} rows written", took.as_secs_f64());
+    println!("slow work: switched over after {:.1} s, {served} rows written", took.as_secs_f64());
     anyhow::ensure!(!leader.log(true).contains("killed, it took too long"), "the stop was given up");
     anyhow::ensure!(took > Duration::from_secs(45), "it was not slow: {took:?}");
     anyhow::ensure!(served > 100, "clients were not served meanwhile");

@@ -113,7 +113,7 @@ pub(crate) async fn run(world: &World, arguments: &Arguments) -> Result<()> {
     if let Some(then) = arguments.then {
         ensure!(!then.takes_its_node(), "--then {} may take the clients' node along", then.name());
         ensure!(then != Fault::Switchover, "a planned switchover is no second fault");
-        ensure!(!then.without_controller(), "--then {} is made while the controller is down", then.name());
+        ensure!(!then.without_operator(), "--then {} is made while the operator is down", then.name());
     }
     ensure_no_other_cluster(world).await?;
     Box::pin(series::measure::<Matriarch>(world, &faults, &settings, arguments)).await?;

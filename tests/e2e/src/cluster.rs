@@ -98,7 +98,7 @@ impl Cluster {
         changed.map(drop).context("tell the members")
     }
 
-    /// Asks the primary to hand over by an edit of the settings. The operator must be down; it removes the request when
+    /// Asks the primary to switch over by an edit of the settings. The operator must be down; it removes the request when
     /// it returns.
     pub(crate) async fn request_switchover(&self, world: &World, primary: &str) -> Result<()> {
         self.edit_settings(world, |settings| settings.handover_away.extend([primary.to_owned()])).await

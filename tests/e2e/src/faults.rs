@@ -4,10 +4,10 @@
 //! A process is identified by its container and its command line, since its number may be reused.
 
 mod clock;
-mod controller;
 mod fault;
 mod links;
 mod objects;
+mod operator;
 mod processes;
 mod requested_changes;
 mod victim;
@@ -29,7 +29,7 @@ use links::{Direction, Unreachable};
 
 pub(crate) use fault::{Expected, Fault, FaultSequence};
 pub(crate) use processes::{exec, kill_container};
-pub(crate) use victim::{Controller, Victim};
+pub(crate) use victim::{Operator, Victim};
 pub(crate) use volumes::SmallDisk;
 
 /// The faults that [`mend`] must end.
@@ -65,11 +65,11 @@ impl Fault {
     /// Causes the fault in a cluster of Matriarch. Scales the operator down first where that belongs to the fault.
     pub(crate) async fn inject(self, world: &World, cluster: &Cluster, primary: &Member) -> Result<()> {
         let mut victim = Victim::of(cluster, primary)?;
-        if self.concerns_controller() {
-            victim.controller = Some(Controller::operator(world).await?);
+        if self.concerns_operator() {
+            victim.operator = Some(Operator::find(world).await?);
         }
-        if self.without_controller() {
-            without_controller(world, &victim).await?;
+        if self.without_operator() {
+            without_operator(world, &victim).await?;
         }
         match self {
             Self::Switchover => cluster.request_switchover(world, &primary.name).await,
@@ -78,7 +78,7 @@ impl Fault {
     }
 
     /// Causes the fault in any system. Does nothing for a planned switchover, which each system requests in its own
-    /// way. Operator faults apply to `victim.controller`.
+    /// way. Operator faults apply to `victim.operator`.
     pub(crate) async fn inject_into(self, world: &World, victim: &Victim) -> Result<()> {
         match self {
             Self::Switchover => Ok(()),
@@ -94,7 +94,7 @@ impl Fault {
             }
             Self::Container => kill_container(world, &victim.node, &victim.container_id, 3).await,
             Self::Shim => processes::kill_shim(world, victim).await,
-            Self::Delete | Self::DeleteControllerDown => delete_pod(world, victim, None).await,
+            Self::Delete | Self::DeleteOperatorDown => delete_pod(world, victim, None).await,
             Self::DeleteByForce => delete_pod(world, victim, Some(0)).await,
             Self::Drain => {
                 cordon(world, &victim.node).await?;
@@ -209,10 +209,10 @@ impl Fault {
                 world.active_faults.borrow_mut().edited_records.insert(place);
                 objects::edit_record(world, &victim.namespace, &victim.objects()?.lease).await
             }
-            Self::ControllerDown => without_controller(world, victim).await,
-            Self::ControllerKilled => {
-                let deployment = victim.controller.as_ref().context("it has no controller")?;
-                controller::kill(world, &deployment.program).await
+            Self::OperatorDown => without_operator(world, victim).await,
+            Self::OperatorKilled => {
+                let deployment = victim.operator.as_ref().context("it has no operator")?;
+                operator::kill(world, &deployment.program).await
             }
             _ => bail!("nobody knows how to make {}", self.name()),
         }
@@ -237,13 +237,13 @@ async fn break_control(world: &World, how: &str, mended: &'static str, part: &'s
 }
 
 /// Scales the victim's operator to 0 and waits until its pods are gone. Does nothing if the system has no operator.
-pub(crate) async fn without_controller(world: &World, victim: &Victim) -> Result<()> {
-    let Some(deployment) = &victim.controller else { return Ok(()) };
+pub(crate) async fn without_operator(world: &World, victim: &Victim) -> Result<()> {
+    let Some(deployment) = &victim.operator else { return Ok(()) };
     let (namespace, name) = (deployment.namespace.clone(), deployment.name.clone());
-    let replicas = controller::replicas(world, &namespace, &name).await?;
+    let replicas = operator::replicas(world, &namespace, &name).await?;
     // If the Deployment is already scaled down, keep the original number of replicas for restoring it.
     world.active_faults.borrow_mut().scaled_down.get_or_insert((namespace.clone(), name.clone(), replicas));
-    controller::scale(world, &namespace, &name, 0).await
+    operator::scale(world, &namespace, &name, 0).await
 }
 
 fn note_stopped(world: &World, victim: &Victim) {
@@ -346,7 +346,7 @@ pub(crate) async fn mend(world: &World) -> Result<()> {
         outcomes.push(objects::delete_record(world, &namespace, &lease).await);
     }
     if let Some((namespace, name, replicas)) = broken.scaled_down {
-        outcomes.push(controller::scale(world, &namespace, &name, replicas).await);
+        outcomes.push(operator::scale(world, &namespace, &name, replicas).await);
     }
     for asked in broken.requested_changes {
         outcomes.push(requested_changes::revert(world, &asked).await);

@@ -135,8 +135,8 @@ impl State {
     }
 
     /// How far this standby has told its primary that it has flushed.
-    fn replied(&self, standby: MemberIndex, master: MemberIndex) -> Option<u8> {
-        let stream = self.members.of(standby).stream.filter(|stream| stream.from == master)?;
+    fn replied(&self, standby: MemberIndex, primary: MemberIndex) -> Option<u8> {
+        let stream = self.members.of(standby).stream.filter(|stream| stream.from == primary)?;
         Some(stream.replied)
     }
 

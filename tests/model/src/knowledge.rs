@@ -428,7 +428,7 @@ pub enum Act {
     Swap(Arc<Record>, SwapKind),
     /// Promote under this epoch.
     Promote { epoch: u8, timeline: u8, names: Quorum },
-    /// Start as master under this epoch.
+    /// Start as primary under this epoch.
     StartPrimary { epoch: u8, names: Quorum },
     /// Start in recovery.
     StartStandby,

@@ -75,7 +75,7 @@ impl Mutation {
         },
         Self {
             name: "start-as-master",
-            what: "a recorded leader starts as master without a fresh authority: one life, one process here",
+            what: "a recorded leader starts as primary without a fresh authority: one life, one process here",
             bound: None,
             // With `HeardGeneration`, the leader would be fenced and restarted for ever, which exceeds any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),

@@ -44,7 +44,7 @@ pub enum Runs {
     /// A promotion is under way.
     Promotes,
     /// It is out of recovery.
-    Masters {
+    Primary {
         /// Its gate is open.
         open: bool,
     },
@@ -69,9 +69,9 @@ impl Phase {
         match facts.runs {
             Runs::No => Self::Down,
             Runs::Promotes => Self::Promoting,
-            Runs::Masters { .. } if !(facts.recorded && facts.this_life) => Self::Deposed,
-            Runs::Masters { open: true } => Self::Leading,
-            Runs::Masters { open: false } => Self::Gated,
+            Runs::Primary { .. } if !(facts.recorded && facts.this_life) => Self::Deposed,
+            Runs::Primary { open: true } => Self::Leading,
+            Runs::Primary { open: false } => Self::Gated,
             Runs::Recovers { .. } if facts.recorded => Self::Recorded,
             Runs::Recovers { .. } if facts.sealed_below > facts.epoch => Self::Sealed,
             Runs::Recovers { upstream: true } => Self::Following,
@@ -87,7 +87,7 @@ impl State {
             Server::Down => Runs::No,
             Server::Standby { upstream } => Runs::Recovers { upstream: upstream.is_some() },
             Server::Promoting { .. } => Runs::Promotes,
-            Server::Primary(primary) => Runs::Masters { open: primary.open },
+            Server::Primary(primary) => Runs::Primary { open: primary.open },
         };
         let record = self.numbered(member.known).or_else(|| self.numbered(member.last_record));
         Phase::of(&Facts {

@@ -232,8 +232,8 @@ impl State {
             Step::Reply(who) => {
                 let Some(stream) = &mut self.members.of_mut(who).stream else { return };
                 stream.replied = stream.flushed;
-                let master = stream.from;
-                self.acknowledge(master);
+                let primary = stream.from;
+                self.acknowledge(primary);
             }
             Step::Disconnect(who) => self.members.of_mut(who).stream = None,
             Step::NamesInForce(who) => {

@@ -58,7 +58,7 @@ fn phase(world: &World, m: usize) -> Option<Phase> {
     let record =
         [member.promise.last_record.as_ref(), known].into_iter().flatten().max_by_key(|one| one.epoch);
     let runs = match (member.primary(), member.standby()) {
-        (Some(primary), _) => Runs::Masters { open: primary.gate == ha::Gate::Open },
+        (Some(primary), _) => Runs::Primary { open: primary.gate == ha::Gate::Open },
         (_, Some(standby)) if standby.promoting.is_some() => Runs::Promotes,
         (_, Some(standby)) => Runs::Recovers { upstream: standby.upstream.is_some() },
         (None, None) => Runs::No,

@@ -305,7 +305,7 @@ impl World {
 
     /// The user pauses the operator.
     fn pause_operator(&mut self) {
-        self.say(|| "FAULT the controller is paused".to_owned());
+        self.say(|| "FAULT the operator is paused".to_owned());
         self.settings.paused = true;
         self.publish_settings();
         let until = self.dice.millis(2_000, 30_000);

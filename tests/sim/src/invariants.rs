@@ -68,7 +68,7 @@ pub struct Oracle {
     pub given_up: u64,
     /// A deleted record was put back in this world.
     put_back: bool,
-    two_masters_since: Option<(BTreeSet<usize>, u64)>,
+    two_primaries_since: Option<(BTreeSet<usize>, u64)>,
     /// When the switchover in the record was announced.
     pub(crate) planned_at: Option<u64>,
     /// The volume that each incarnation was first seen on.
@@ -132,10 +132,10 @@ impl World {
             })
             .collect();
         if open.len() < 2 {
-            self.oracle.two_masters_since = None;
+            self.oracle.two_primaries_since = None;
             return;
         }
-        match &self.oracle.two_masters_since {
+        match &self.oracle.two_primaries_since {
             Some((known, since)) if *known == open => {
                 let fence = u64::try_from(self.settings.fence.as_nanos()).unwrap_or(u64::MAX);
                 // Where PID 1 hangs, the kubelet has to stop the primary.
@@ -145,11 +145,11 @@ impl World {
                 // Clocks may run five per cent slow, and a decision takes a heartbeat.
                 if now - since > (fence + fence / 20 + 2 * SECOND + SECOND / 2).max(probe) {
                     self.report_violation(format!(
-                        "I15: {open:?} have been masters with open gates for too long"
+                        "I15: {open:?} have been primaries with open gates for too long"
                     ));
                 }
             }
-            _ => self.oracle.two_masters_since = Some((open, now)),
+            _ => self.oracle.two_primaries_since = Some((open, now)),
         }
     }
 
@@ -338,7 +338,7 @@ impl World {
             return;
         };
         if self.oracle.relied_on.get(visible - 1) != Some(&rec.id) {
-            self.report_violation(format!("S8: pg-{m} shows {visible}, which a later master lacks"));
+            self.report_violation(format!("S8: pg-{m} shows {visible}, which a later primary lacks"));
         }
         self.oracle.reads += 1;
     }

@@ -210,7 +210,7 @@ impl World {
         }
         self.say(|| {
             format!(
-                "RECORD put back by a copy of the controller: write {} of epoch {}",
+                "RECORD put back by a copy of the operator: write {} of epoch {}",
                 record.generation, record.epoch
             )
         });

@@ -269,7 +269,7 @@ impl Mutation {
         .serving(Serves::Progress(Cost::Epochs)),
         safety(
             "second-start",
-            "the late proof of a renewal starts a master that has released its term already (§4)",
+            "the late proof of a renewal starts a primary that has released its term already (§4)",
             |r, _| r.switch_off(Rule::StartOnce),
         )
         .focused(&["renewal"])
@@ -288,7 +288,7 @@ impl Mutation {
         .focused(&["force"]),
         safety(
             "start-as-master",
-            "a recorded leader starts as master without a fresh authority (§4): it starts again for ever, behind its gate",
+            "a recorded leader starts as primary without a fresh authority (§4): it starts again for ever, behind its gate",
             |r, _| r.switch_off(Rule::StartAsStandby),
         )
         // The gate and the leader's own fencing prevent a loss
@@ -476,19 +476,19 @@ impl Mutation {
         .in_asynchronous_mode(),
         safety(
             "route-emptied-blindly",
-            "the controller empties the write route without comparing versions (K3)",
+            "the operator empties the write route without comparing versions (K3)",
             |_, w| w.route_compare = false,
         )
         .focused(&["controller", "pod"]),
         safety(
             "volume-given-up-early",
-            "the controller gives up a volume although its member is in an electorate (K14)",
+            "the operator gives up a volume although its member is in an electorate (K14)",
             |_, w| w.give_up_spare_only = false,
         )
         .focused(&["node"]),
         safety(
             "volume-given-up-on-an-old-look",
-            "the controller gives up a volume by a record that it read some time ago (K14)",
+            "the operator gives up a volume by a record that it read some time ago (K14)",
             |_, w| w.give_up_rereads = false,
         )
         .focused(&["joining"]),

@@ -116,7 +116,7 @@ impl World {
             _ => &[(false, lag)],
         };
         self.say(|| {
-            format!("FAULT copies of the controller, older or not, and nanoseconds behind: {copies:?}")
+            format!("FAULT copies of the operator, older or not, and nanoseconds behind: {copies:?}")
         });
         self.run_operators(copies);
         self.later(until, Event::Heal(crate::faults::Heal::Operators));
@@ -139,7 +139,7 @@ impl World {
     /// Restarts the operator with a view that is read once and then stays stale for a while.
     pub(crate) fn freeze_view_of_operators(&mut self) {
         let lag = self.dice.millis(13_000, 16_000);
-        self.say(|| format!("FAULT a copy of the controller is {lag} ns behind"));
+        self.say(|| format!("FAULT a copy of the operator is {lag} ns behind"));
         self.run_operators(&[(false, lag)]);
     }
 
@@ -236,7 +236,7 @@ impl World {
         if let Some((_, wanted)) = all.wishes.get(copy.seen).cloned() {
             let rendered = self.render(&wanted, &all.settings, copy.older);
             if rendered != *all.settings {
-                self.say(|| format!("a copy of the controller writes the settings, older: {}", copy.older));
+                self.say(|| format!("a copy of the operator writes the settings, older: {}", copy.older));
                 self.write_settings(all, Rc::new(rendered), None);
             }
         }
@@ -304,7 +304,7 @@ impl World {
         if self.api.down || (self.world_rules.route_compare && self.api.route != Some(seen)) {
             return;
         }
-        self.say(|| "a copy of the controller empties the write route".to_owned());
+        self.say(|| "a copy of the operator empties the write route".to_owned());
         self.judge_published(seen.0);
         self.api.route = Some((seen.0, Boot(0)));
         self.count_write();
@@ -363,7 +363,7 @@ impl World {
             }
             return;
         }
-        self.say(|| format!("a copy of the controller gives up the volume of pg-{m}"));
+        self.say(|| format!("a copy of the operator gives up the volume of pg-{m}"));
         self.judge_wiped(m);
         if let Some(member) = self.members.get_mut(m) {
             member.node_gone = None;
@@ -389,7 +389,7 @@ impl World {
         if self.api.hidden != Some(Hidden::Missing) || something || !all_know {
             return;
         }
-        self.say(|| "an older copy of the controller makes an uninitialised record".to_owned());
+        self.say(|| "an older copy of the operator makes an uninitialised record".to_owned());
         let old = std::mem::replace(&mut self.api.record, Record::uninitialised("cluster"));
         self.api.newest = Some(old);
         self.api.hidden = None;

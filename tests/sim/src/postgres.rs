@@ -88,7 +88,7 @@ impl World {
                 data.gate_open = false;
             }
         }
-        self.say(|| format!("pg-{m} Postgres starts{}", if primary.is_some() { " as master" } else { "" }));
+        self.say(|| format!("pg-{m} Postgres starts{}", if primary.is_some() { " as primary" } else { "" }));
         let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
         pod.state = State::Starting(primary);
         self.later(delay, Event::Started { m, pg });

@@ -170,13 +170,13 @@ fn go_on(world: &mut World, until: u64) {
 /// (L2). Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
     go_on(world, FAULTS + RECOVERY + SETTLING);
-    let (record, by_controllers, epoch) = (world.api.version, written(world), world.api.record.epoch);
+    let (record, by_operators, epoch) = (world.api.version, written(world), world.api.record.epoch);
     go_on(world, FAULTS + RECOVERY + SETTLING + QUIET);
-    let (late, by_controllers) = (world.api.version - record, written(world) - by_controllers);
+    let (late, by_operators) = (world.api.version - record, written(world) - by_operators);
     let judged = if world.settings.mode == DurabilityMode::Quorum { late } else { 0 };
-    if world.violation.is_none() && judged + by_controllers > 0 {
+    if world.violation.is_none() && judged + by_operators > 0 {
         world.report_violation(format!(
-            "L2: in a whole world the record is written {judged} times, by controllers {by_controllers}"
+            "L2: in a whole world the record is written {judged} times, by operators {by_operators}"
         ));
     }
     let now = world.api.record.epoch;

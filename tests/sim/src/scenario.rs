@@ -236,7 +236,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.api.place = None;
         }
         // Starts one operator process of the current version.
-        ["controller"] => world.start_operator(),
+        ["operator"] => world.start_operator(),
         ["record", "edited"] => world.api.hidden = Some(Hidden::Tampered),
         ["record", "restored", "epoch", epoch] => {
             let of = |(old, _): &&(Record, u64)| old.epoch.0.to_string() == *epoch;
@@ -263,7 +263,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.wish_forced(m, ha::Epoch(epoch.parse()?));
         }
         ["record", "mended"] => world.mend_record(),
-        ["handover", name] => {
+        ["switchover", name] => {
             let to = member(world, name).map(|m| world.members.get(m).map(|member| member.name.clone()))?;
             world.api.record.handover = Some(Handover { to });
             world.api.record.generation += 1;
@@ -282,7 +282,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         }
         ["force-delete", name] => {
             let m = member(world, name)?;
-            anyhow::ensure!(world.force_delete(m), "{name} is no master");
+            anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
         // A human confirms that the old life of a leader that moved to another node has ended.
         ["attest"] => world.attest(),
@@ -388,7 +388,7 @@ fn show(world: &World) -> String {
                 _ => "standby without an upstream".to_owned(),
             },
             State::Primary(primary) => format!(
-                "master on timeline {}, gate {}, {} commits wait",
+                "primary on timeline {}, gate {}, {} commits wait",
                 primary.timeline,
                 if primary.gate == Gate::Open { "open" } else { "closed" },
                 if primary.waiting.is_empty() { "no" } else { "some" },

@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_forks_and_the_former_master_rewinds() {
+    fn a_promotion_forks_and_the_former_primary_rewinds() {
         let mut servers = Servers::new(2, 2, None);
         servers.link(1, 0, false);
         assert_eq!(write(&mut servers, 1, 0), Outcome::Committed);

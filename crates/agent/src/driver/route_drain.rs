@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn k3_a_former_master_is_closed_until_the_route_has_moved_and_proxies_know() {
+    fn k3_a_former_primary_is_closed_until_the_route_has_moved_and_proxies_know() {
         let drain = RouteDrain::default();
         drain.observe(Some(true), Some(true), at(0));
         assert!(drain.keeps_gate_closed(at(59_000)), "nobody else leads yet");

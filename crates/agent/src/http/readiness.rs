@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn k7_a_standby_is_ready_without_a_master_and_without_an_api_server_but_not_when_it_follows_nobody() {
+    fn k7_a_standby_is_ready_without_a_leader_and_without_an_api_server_but_not_when_it_follows_nobody() {
         let ready = |record, postgres| readiness(&view(record, postgres), false).is_ready();
         assert!(ready(record(Some(1)), standby(Some(1))));
         assert!(ready(record(None), standby(None)));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn k7_a_master_is_ready_when_it_is_open_and_recorded() {
+    fn k7_a_primary_is_ready_when_it_is_open_and_recorded() {
         let ready = |record, postgres| readiness(&view(record, postgres), false).is_ready();
         assert!(ready(record(Some(0)), primary(Gate::Open)));
         assert!(!ready(record(Some(0)), primary(Gate::Closed)));

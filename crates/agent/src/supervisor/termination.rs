@@ -103,7 +103,7 @@ mod tests {
         let mut ending = termination(LONG, LONG);
         assert_eq!(ending.step(false, true), TerminationStep::Wait);
         assert_eq!(ending.step(true, true), TerminationStep::Wait, "it may still have to give up its place");
-        assert_eq!(ending.step(false, false), TerminationStep::Wait, "a new agent hands over");
+        assert_eq!(ending.step(false, false), TerminationStep::Wait, "a new agent switches over");
         assert_eq!(ending.step(true, false), TerminationStep::End);
     }
 

@@ -15,7 +15,7 @@ const NEVER: &str = "--ttl=10m";
 
 #[tokio::test]
 async fn every_interface_reports_a_new_leader_at_once() {
-    let world = World::new("handover").await;
+    let world = World::new("switchover").await;
     world.free_lease("web").await;
     let kubeconfig = world.administrator();
     let start = |id: &str| Sidecar::start(&kubeconfig, &["--election=web", NEVER, &format!("--id={id}")]);
@@ -50,7 +50,7 @@ async fn every_interface_reports_a_new_leader_at_once() {
     let asked = Instant::now();
     assert_eq!(one.ask("POST", "/step-down?to=three").code, 200, "{}", one.log());
     let next = three.until_leads();
-    println!("handed over after {:?}", asked.elapsed());
+    println!("switched over after {:?}", asked.elapsed());
     assert!(next > epoch, "{next} after {epoch}");
     assert!(world.holder("web").await.unwrap().starts_with("three_"));
 

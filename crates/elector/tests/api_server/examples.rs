@@ -99,7 +99,7 @@ async fn the_singleton_s_rights_are_enough() {
     assert_eq!(leader.ask("POST", "/step-down").code, 200, "{}", leader.log());
     other.until_leads();
     points_at(&world, at(other)).await;
-    // Somebody deletes it: made again at the next hand-over, by the right to create.
+    // Somebody deletes it: made again at the next switchover, by the right to create.
     world.delete::<EndpointSlice>("singleton-ipv4").await;
     assert_eq!(other.ask("POST", "/step-down").code, 200, "{}", other.log());
     leader.until_leads();

@@ -243,7 +243,7 @@ fn defect_15_only_the_lease_is_written_and_rarely() {
 }
 
 #[test]
-fn defect_16_there_is_fencing_hand_over_priority_labels_and_commands() {
+fn defect_16_there_is_fencing_switchover_priority_labels_and_commands() {
     let api = Api::default();
     api.free();
     let pod = "/api/v1/namespaces/shop/pods/web-0";

@@ -81,7 +81,7 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
 /// Until when only a member that holds everything may succeed in a planned switchover. Counted from the end of
 /// the leader's stop, because that may take long.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
-    let announced = ctx.record().handover.as_ref().and(ctx.memory.handover_since)?;
+    let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     Some(ended.unwrap_or(announced).after(switchover::BOUND)).filter(|until| ctx.now < *until)
 }

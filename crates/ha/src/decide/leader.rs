@@ -37,7 +37,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
         ctx.because(Reason::ManyElectorates { count });
     }
     electorate_change::observe_standbys(ctx, primary);
-    if switchover::hand_over(ctx, primary) {
+    if switchover::switch_over(ctx, primary) {
         // The checkpoint before the stop may take longer than the lease, and clients are served until it ends.
         asynchronous::renew_lease(ctx, primary);
         return;

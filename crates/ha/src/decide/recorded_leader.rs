@@ -128,7 +128,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         if view.terminating {
             record_clean_stop(ctx, since);
         } else if now.since(since) >= switchover::BOUND {
-            ctx.memory.handover_failed = Some(now);
+            ctx.memory.switchover_failed = Some(now);
             raise_epoch(ctx);
         } else {
             ctx.wake_at(since.after(switchover::BOUND));

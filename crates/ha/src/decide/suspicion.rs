@@ -37,7 +37,7 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
         let excused =
             |since: Option<crate::types::Instant>| since.is_some_and(|at| now.since(at) < PROMOTION);
         let at_work = excused(ctx.memory.epoch_seen.map(|(_, at)| at))
-            || (record.handover.is_some() && excused(ctx.memory.handover_since))
+            || (record.handover.is_some() && excused(ctx.memory.switchover_since))
             || said.promotion_moved_at.is_some_and(|at| said.sent_at.since(at) < PROMOTION);
         let leads = said.leads.is_some_and(|epoch| epoch >= record.epoch);
         if said.boot == leader.boot && current && (leads || at_work) {
@@ -51,7 +51,7 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
             .is_some_and(|upstream| upstream.member == leader.member() && upstream.boot == leader.boot);
         if from_leader && standby.streaming {
             ctx.memory.leader_at = ctx.memory.leader_at.max(standby.received_at);
-        } else if from_leader && hands_over_to_successor(record) {
+        } else if from_leader && switches_over_to_successor(record) {
             return Some(Reason::LeaderReleased);
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
 /// Whether the leader has named a successor and stops. Its last record ends the stream. A standby whose stream
 /// ended need not wait until every process of the leader is gone, which takes a tenth of a second. If the
 /// stream broke for another reason, the switchover is under way all the same.
-fn hands_over_to_successor(record: &Record) -> bool {
+fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }
 

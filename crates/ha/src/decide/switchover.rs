@@ -48,18 +48,18 @@ fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<Member
         .cloned()
 }
 
-/// Hands over the leadership when that is wanted and possible. True when nothing else is left to do.
-pub(super) fn hand_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
+/// Switches over when that is wanted and possible. True when nothing else is left to do.
+pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
     let view = ctx.view;
     let terminating = view.terminating;
     let announced = ctx.record().handover.is_some();
     if !(terminating || announced || view.settings.is_leaving(&ctx.me().name)) {
-        ctx.memory.handover_since = None;
+        ctx.memory.switchover_since = None;
         return false;
     }
-    let (now, failed) = (ctx.now, ctx.memory.handover_failed);
+    let (now, failed) = (ctx.now, ctx.memory.switchover_failed);
     if !terminating && let Some(again) = failed.map(|at| at.after(AGAIN)).filter(|again| now < *again) {
-        ctx.wait_for(Awaited::NextHandover);
+        ctx.wait_for(Awaited::NextSwitchover);
         ctx.wake_at(again);
         if announced {
             cancel_switchover(ctx);
@@ -72,7 +72,7 @@ pub(super) fn hand_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> boo
         cancel_switchover(ctx);
         return false;
     }
-    let since = *ctx.memory.handover_since.get_or_insert(now);
+    let since = *ctx.memory.switchover_since.get_or_insert(now);
     let successor = find_successor(ctx, primary);
     if announced && (successor.is_some() || terminating) {
         ctx.because(Reason::HandingOver);
@@ -81,7 +81,7 @@ pub(super) fn hand_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> boo
     }
     if announced {
         if now.since(since) >= BOUND {
-            ctx.memory.handover_failed = Some(now);
+            ctx.memory.switchover_failed = Some(now);
             cancel_switchover(ctx);
         } else {
             ctx.wake_at(since.after(BOUND));

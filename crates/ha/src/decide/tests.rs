@@ -419,7 +419,7 @@ fn i14_a_leader_without_confirmations_stops_itself_at_once() {
 }
 
 #[test]
-fn i15_a_superseded_master_stops_at_once() {
+fn i15_a_superseded_primary_stops_at_once() {
     let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Open)));
     let mut other = record();
     other.leader = Some(life(1));

@@ -197,14 +197,14 @@ fn explore(times: Times, rules: Rules, bounds: Bounds) -> (usize, usize, Option<
     let mut seen = HashSet::new();
     // Worlds are kept by their 64-bit hash: a collision would hide one, once in 10^12 at this size.
     let hash = |world: &World| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
-    let mut handed_over = 0;
+    let mut taken_over = 0;
     let mut open = vec![World::new(times, rules)];
     while let Some(world) = open.pop() {
         if world.leaders() > 1 {
-            return (seen.len(), handed_over, Some(world));
+            return (seen.len(), taken_over, Some(world));
         }
         if world.candidates[1].leads(Instant(world.now)) {
-            handed_over += 1;
+            taken_over += 1;
         }
         for next in world.next(bounds) {
             if seen.insert(hash(&next)) {
@@ -212,7 +212,7 @@ fn explore(times: Times, rules: Rules, bounds: Bounds) -> (usize, usize, Option<
             }
         }
     }
-    (seen.len(), handed_over, None)
+    (seen.len(), taken_over, None)
 }
 
 #[test]
@@ -224,11 +224,11 @@ fn no_interleaving_lets_two_lead() {
         Bounds { release: true, ..CALM },
     ];
     for bounds in walks {
-        let (worlds, handed_over, violation) = explore(ticks(2, 1), Rules::default(), bounds);
-        eprintln!("{worlds} worlds, {handed_over} after a take-over: {bounds:?}");
+        let (worlds, taken_over, violation) = explore(ticks(2, 1), Rules::default(), bounds);
+        eprintln!("{worlds} worlds, {taken_over} after a take-over: {bounds:?}");
         assert_eq!(violation, None);
         assert!(worlds > 5_000, "{worlds} worlds are too few to mean anything");
-        assert!(handed_over > 0, "a take-over must be possible");
+        assert!(taken_over > 0, "a take-over must be possible");
     }
 }
 

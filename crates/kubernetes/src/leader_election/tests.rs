@@ -96,7 +96,7 @@ fn up() -> Arc<AtomicBool> {
 }
 
 #[tokio::test]
-async fn one_leads_and_a_release_hands_over() {
+async fn one_leads_and_a_release_switches_over() {
     let store = store();
     let mut one = runs(&store, "one", &up());
     let view = until(&mut one, |view| view.leadership.leads()).await;

@@ -233,7 +233,7 @@ each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
 });
 
 each_major!(
-    a_promotion_that_died_after_any_step_is_no_master_and_the_next_gets_a_new_timeline,
+    a_promotion_that_died_after_any_step_is_no_primary_and_the_next_gets_a_new_timeline,
     async |lab| {
         let mut one = Member::primary(&lab, 1).await;
         let mut two = Member::standby_of(&mut one, 2).await;

@@ -73,8 +73,8 @@ fn a_session_goes_on_after_statements_that_ran_at_once_and_not_after_one_that_wa
 }
 
 #[test]
-fn p11_p22_a_chosen_timeline_is_reached_and_the_old_master_rewinds_to_it() {
-    run(module_path!(), "p11_p22_a_chosen_timeline_is_reached_and_the_old_master_rewinds_to_it", |lab| {
+fn p11_p22_a_chosen_timeline_is_reached_and_the_old_primary_rewinds_to_it() {
+    run(module_path!(), "p11_p22_a_chosen_timeline_is_reached_and_the_old_primary_rewinds_to_it", |lab| {
         Box::pin(async move {
             let mut one = Member::primary(&lab, 1).await;
             let mut two = Member::standby_of(&mut one, 2).await;

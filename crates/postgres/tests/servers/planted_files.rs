@@ -49,7 +49,7 @@ async fn wait_for_log(member: &Member, text: &str) {
     }
 }
 
-each_major!(p11_a_follower_needs_every_history_file_in_between, async |lab| {
+each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     promote::promote(&two.session().await, TARGET, BOUND).await.unwrap();
     // Hide an intermediate history file. The standby needs it although the new timeline's file lists all ancestors.
@@ -83,7 +83,7 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
     assert_eq!(two.find_end_of_wal().await.timeline, TARGET);
     two.kill().await;
     two.start_primary().await;
-    let Observation::Primary(seen) = two.observe().await else { panic!("no master") };
+    let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
     assert_eq!(seen.timeline, TARGET);
     follows(&mut three, &mut two).await;
     wait_for_target(&three, &two).await;

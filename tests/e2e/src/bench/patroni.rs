@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::load::Load;
 use super::objects::Objects;
-use super::system::{INSTANCES, System, View};
+use super::system::{MEMBERS, System, View};
 use crate::client::Client;
 use crate::cluster::{Cluster, HEAL};
 use crate::faults::{Expected, Fault, Victim};
@@ -132,9 +132,9 @@ impl<S: Setting> System for Patroni<S> {
 
     /// Patroni has no operator, and does not store its leader in a Lease.
     fn supports(fault: Fault) -> bool {
-        let controller =
-            matches!(fault, Fault::DeleteControllerDown | Fault::ControllerDown | Fault::ControllerKilled);
-        !controller && !fault.concerns_objects() && !fault.steps_a_clock()
+        let operator =
+            matches!(fault, Fault::DeleteOperatorDown | Fault::OperatorDown | Fault::OperatorKilled);
+        !operator && !fault.concerns_objects() && !fault.steps_a_clock()
     }
 
     /// PostgreSQL restarts by itself when one of its child processes dies. Patroni is PID 1 of the container, so the
@@ -149,11 +149,11 @@ impl<S: Setting> System for Patroni<S> {
     }
 
     async fn whole(&self, world: &World, bound: Duration) -> Result<Victim> {
-        let what = format!("{} whole with {INSTANCES} members", S::PEER);
+        let what = format!("{} whole with {MEMBERS} members", S::PEER);
         let (state, _) = wait::until(&what, bound, async || {
             let state = State::read(world, &self.cluster.namespace, NAME).await?;
             let route = state::route(world, &self.cluster.namespace, NAME).await?;
-            Ok(match state.deficiency(INSTANCES, &route) {
+            Ok(match state.deficiency(MEMBERS, &route) {
                 None => Ok(state),
                 Some(why) => Err(format!("{why}: {state}")),
             })
@@ -170,7 +170,7 @@ impl<S: Setting> System for Patroni<S> {
         wait::until("one primary, and everything agrees", HEAL, async || {
             let state = State::read(world, &self.cluster.namespace, NAME).await?;
             let route = state::route(world, &self.cluster.namespace, NAME).await?;
-            if let Some(why) = state.deficiency(INSTANCES, &route) {
+            if let Some(why) = state.deficiency(MEMBERS, &route) {
                 return Ok(Err(format!("{why}: {state}")));
             }
             for member in &state.members {
@@ -234,7 +234,7 @@ impl<S> Patroni<S> {
             pgdata: PGDATA.to_owned(),
             agent: program.clone(),
             supervisor: program,
-            controller: None,
+            operator: None,
             objects: None,
         })
     }

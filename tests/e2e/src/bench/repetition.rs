@@ -95,8 +95,8 @@ pub(crate) async fn measure_once<S: System>(
     let observed = Observed::default();
     let line = async {
         let victim = system.whole(world, FORM).await?;
-        if fault.without_controller() {
-            faults::without_controller(world, &victim).await?;
+        if fault.without_operator() {
+            faults::without_operator(world, &victim).await?;
             system.whole(world, FORM).await?;
         }
         let (view, _) = wait::until("a first look", HANG, async || {

@@ -18,13 +18,13 @@ use super::load::Load;
 use super::objects::Objects;
 use crate::client::Client;
 use crate::cluster::{Cluster, HEAL, merge};
-use crate::faults::{Controller, Expected, Fault, Victim};
+use crate::faults::{Expected, Fault, Operator, Victim};
 use crate::judge;
 use crate::wait;
 use crate::world::World;
 
 /// Members of every system whose settings do not say otherwise.
-pub(crate) const INSTANCES: usize = 3;
+pub(crate) const MEMBERS: usize = 3;
 
 /// Who leads, as the API server shows it at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub(crate) trait System: Sized {
 #[derive(Debug)]
 pub(crate) struct Matriarch {
     cluster: Cluster,
-    controller: Controller,
+    operator: Operator,
     instances: usize,
 }
 
@@ -118,7 +118,7 @@ impl System for Matriarch {
     const PEER: &'static str = "matriarch";
 
     async fn form(world: &World, settings: &Value, under: Option<Load>) -> Result<Self> {
-        let controller = Controller::operator(world).await?;
+        let operator = Operator::find(world).await?;
         let namespace = world.namespace("bench").await?;
         let mut changes = settings.clone();
         if let Some(load) = under {
@@ -126,10 +126,10 @@ impl System for Matriarch {
         }
         let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &changes).await?;
         let instances = match changes.pointer("/spec/instances") {
-            None => INSTANCES,
+            None => MEMBERS,
             Some(instances) => instances.as_u64().context("instances is no number")?.try_into()?,
         };
-        Ok(Self { cluster, controller, instances })
+        Ok(Self { cluster, operator, instances })
     }
 
     async fn remove(self, world: &World) -> Result<()> {
@@ -143,14 +143,14 @@ impl System for Matriarch {
     async fn whole(&self, world: &World, bound: Duration) -> Result<Victim> {
         let seen = self.cluster.whole(world, self.instances, bound).await?;
         let victim = Victim::of(&self.cluster, seen.leader_pod()?)?;
-        Ok(Victim { controller: Some(self.controller.clone()), ..victim })
+        Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }
 
     async fn current_leader(&self, world: &World) -> Result<Victim> {
         let seen = self.cluster.look(world).await?;
         let leader = seen.leader().and_then(|leader| seen.member(leader)).context("nobody leads")?;
         let victim = Victim::of(&self.cluster, leader)?;
-        Ok(Victim { controller: Some(self.controller.clone()), ..victim })
+        Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }
 
     async fn wait_until_healed(&self, world: &World, client: &Client) -> Result<()> {

@@ -35,7 +35,7 @@ pub(crate) fn target(fault: &str, of: &Series) -> Option<Target> {
     let (p50, p99) = match fault {
         Fault::Switchover => (500, 1500),
         Fault::Postmaster => (600, 1500),
-        Fault::Delete | Fault::DeleteControllerDown => (1000, 2000),
+        Fault::Delete | Fault::DeleteOperatorDown => (1000, 2000),
         Fault::DeleteByForce => (1000, 3000),
         Fault::NodePower | Fault::NodeNetwork => (2500, 4000),
         Fault::AgentFrozen => (3000, 5000),

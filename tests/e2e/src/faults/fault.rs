@@ -24,7 +24,8 @@ pub(crate) enum Fault {
     /// The pod deleted with a grace period of 0.
     DeleteByForce,
     /// The pod deleted while the operator is scaled to 0.
-    DeleteControllerDown,
+    #[value(name = "delete-controller-down")]
+    DeleteOperatorDown,
     /// The primary's node is cordoned, and its pod is evicted.
     Drain,
     /// The primary's node loses power.
@@ -98,9 +99,11 @@ pub(crate) enum Fault {
     /// SIGKILL of etcd: the API server answers with errors, soon.
     EtcdKilled,
     /// The operator scaled to 0.
-    ControllerDown,
+    #[value(name = "controller-down")]
+    OperatorDown,
     /// SIGKILL of every process of the operator.
-    ControllerKilled,
+    #[value(name = "controller-killed")]
+    OperatorKilled,
     /// Somebody removes the label `role` from the primary's pod.
     LabelRemoved,
     /// Somebody writes `replica` into that label.
@@ -195,8 +198,8 @@ impl Fault {
             Self::Shim => ("shim", "the container's shim killed"),
             Self::Delete => ("delete", "primary pod deleted"),
             Self::DeleteByForce => ("delete-by-force", "primary pod deleted with force"),
-            Self::DeleteControllerDown => {
-                ("delete-controller-down", "primary pod deleted while the controller is down")
+            Self::DeleteOperatorDown => {
+                ("delete-controller-down", "primary pod deleted while the operator is down")
             }
             Self::Drain => ("drain", "node drained"),
             Self::NodePower => ("node-power", "node power-cut"),
@@ -240,8 +243,8 @@ impl Fault {
             }
             Self::EtcdFrozen => ("etcd-frozen", "etcd frozen"),
             Self::EtcdKilled => ("etcd-killed", "etcd killed"),
-            Self::ControllerDown => ("controller-down", "controller down"),
-            Self::ControllerKilled => ("controller-killed", "controller killed"),
+            Self::OperatorDown => ("controller-down", "operator down"),
+            Self::OperatorKilled => ("controller-killed", "operator killed"),
             Self::LabelRemoved => ("label-removed", "label `role` of the primary removed by hand"),
             Self::LabelEdited => ("label-edited", "label `role` of the primary set to `replica` by hand"),
             Self::ServiceEdited => {
@@ -303,13 +306,13 @@ impl Fault {
     }
 
     /// Whether the operator must be down. It would revert a switchover that is requested directly from the members.
-    pub(crate) fn without_controller(self) -> bool {
-        matches!(self, Self::Switchover | Self::DeleteControllerDown)
+    pub(crate) fn without_operator(self) -> bool {
+        matches!(self, Self::Switchover | Self::DeleteOperatorDown)
     }
 
     /// Whether the fault needs the name of the operator's Deployment.
-    pub(crate) fn concerns_controller(self) -> bool {
-        self.without_controller() || matches!(self, Self::ControllerDown | Self::ControllerKilled)
+    pub(crate) fn concerns_operator(self) -> bool {
+        self.without_operator() || matches!(self, Self::OperatorDown | Self::OperatorKilled)
     }
 }
 
@@ -328,14 +331,14 @@ mod tests {
     #[test]
     fn a_blow_is_named_as_it_is_read() {
         for then in [None, Some(Fault::ApiDown), Some(Fault::NodePower)] {
-            let sequence = FaultSequence { first: Fault::ControllerDown, then };
+            let sequence = FaultSequence { first: Fault::OperatorDown, then };
             assert_eq!(FaultSequence::named(&sequence.name()), Some(sequence));
         }
         assert_eq!(FaultSequence::named("postmaster+"), None);
         let both = |first, then| FaultSequence { first, then: Some(then) }.expected_by(Fault::expected);
         assert_eq!(both(Fault::ApiDown, Fault::Postmaster), Expected::NewEpoch);
         assert_eq!(both(Fault::Postmaster, Fault::ApiDown), Expected::NewEpoch);
-        assert_eq!(both(Fault::ControllerDown, Fault::AgentKilled), Expected::Nothing);
+        assert_eq!(both(Fault::OperatorDown, Fault::AgentKilled), Expected::Nothing);
     }
 
     #[test]

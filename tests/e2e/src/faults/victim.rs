@@ -27,8 +27,8 @@ pub(crate) struct Victim {
     pub(crate) agent: String,
     /// PID 1 of the container, in the same way.
     pub(crate) supervisor: String,
-    /// The controller, if the system has one.
-    pub(crate) controller: Option<Controller>,
+    /// The operator, if the system has one.
+    pub(crate) operator: Option<Operator>,
     /// The objects of a Matriarch cluster; none for other systems.
     pub(crate) objects: Option<Objects>,
 }
@@ -47,7 +47,7 @@ pub(crate) struct Objects {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Controller {
+pub(crate) struct Operator {
     /// Namespace of its Deployment.
     pub(crate) namespace: String,
     /// Its Deployment.
@@ -56,9 +56,9 @@ pub(crate) struct Controller {
     pub(crate) program: String,
 }
 
-impl Controller {
+impl Operator {
     /// The operator of Matriarch, wherever its chart is installed.
-    pub(crate) async fn operator(world: &World) -> Result<Self> {
+    pub(crate) async fn find(world: &World) -> Result<Self> {
         let operator = find_operator(world).await?;
         let container = operator.spec.template.spec.as_ref().and_then(|pod| pod.containers.first());
         let program = container.and_then(|container| container.command.as_ref()?.first()).map(String::as_str);
@@ -86,7 +86,7 @@ impl Victim {
             pgdata: paths::PGDATA.to_owned(),
             agent: "*matriarch-agent' 'run*".to_owned(),
             supervisor: "*matriarch-agent' 'supervise*".to_owned(),
-            controller: None,
+            operator: None,
             objects: Some(Objects {
                 cluster: cluster.name.clone(),
                 lease: names::lease(&cluster.name),

@@ -19,7 +19,7 @@ use crate::steps::expect_condition;
 use crate::wait;
 use crate::world::{World, now};
 
-/// Turned red by: removing the primary without a hand-over, deleting a removed member's claim, an electorate that names a
+/// Turned red by: removing the primary without a switchover, deleting a removed member's claim, an electorate that names a
 /// member which does not stream.
 pub(crate) async fn scaling(world: &World) -> Result<()> {
     let cluster = world.shared().await?;
@@ -28,7 +28,7 @@ pub(crate) async fn scaling(world: &World) -> Result<()> {
     scale(world, &cluster, &client, 4).await?;
     wait_until_all_stream(world, &cluster, 3).await?;
 
-    // The preference makes one hand-over enough. Below it is checked that the fourth member leads.
+    // The preference makes one switchover enough. Below it is checked that the fourth member leads.
     let fourth = names::pod(&cluster.name, 3);
     cluster.patch(world, &priority(&fourth, &json!(10))).await?;
     wait::until("the operator has taken the preference in", HEAL, async || {
@@ -43,10 +43,10 @@ pub(crate) async fn scaling(world: &World) -> Result<()> {
     let before = make_leader(world, &cluster, &fourth, 4).await?;
     let history = ObjectHistory::watch(world, &cluster).await?;
     scale(world, &cluster, &client, 2).await?;
-    let after = ensure_handed_over(world, &cluster, &history, &before, &fourth).await?;
+    let after = ensure_switched_over(world, &cluster, &history, &before, &fourth).await?;
     drop(history);
     world.say(format!(
-        "the primary was to be removed and handed over first: {}",
+        "the primary was to be removed and switched over first: {}",
         leader_change(&before, &after)
     ));
     cluster.patch(world, &priority(&fourth, &Value::Null)).await?;
@@ -132,8 +132,8 @@ async fn wait_until_all_stream(world: &World, cluster: &Cluster, standbys: usize
     .map(drop)
 }
 
-/// Checks that the removed primary handed over before its pod began to leave.
-async fn ensure_handed_over(
+/// Checks that the removed primary switched over before its pod began to leave.
+async fn ensure_switched_over(
     world: &World,
     cluster: &Cluster,
     history: &ObjectHistory,

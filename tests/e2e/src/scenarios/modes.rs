@@ -82,7 +82,7 @@ pub(crate) async fn asynchronous(world: &World) -> Result<()> {
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
     world.say("the primary deleted gracefully: nothing may be lost");
     failover::run_fault_on(world, &cluster, Fault::Delete, 3).await?;
-    world.say("another pod template: the primary hands over before its pod is replaced");
+    world.say("another pod template: the primary switches over before its pod is replaced");
     Box::pin(change_pod_template(world, &cluster)).await?;
 
     world.say("the API server away for twice the lease: everybody confirms the primary, which leads on");

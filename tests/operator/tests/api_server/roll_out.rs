@@ -139,7 +139,7 @@ async fn a_good_image_is_rolled_out_with_the_primary_last() {
     let order = order.into_inner().unwrap();
     assert_eq!(order, ["pg-2", "pg-1", "pg-0"], "standbys from the highest ordinal, the primary last");
     world.wait_until_healthy("pg").await;
-    assert_ne!(world.status("pg").await.master.as_deref(), Some("pg-0"), "it handed over before");
+    assert_ne!(world.status("pg").await.master.as_deref(), Some("pg-0"), "it switched over before");
 }
 
 #[tokio::test]

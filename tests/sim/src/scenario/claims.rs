@@ -42,7 +42,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         ["epoch", epoch] => record.epoch.0.to_string() == *epoch,
         ["timeline", timeline] => record.timeline.0.to_string() == *timeline,
         ["lost"] => world.api.hidden.is_some(),
-        ["handover"] => record.handover.is_some(),
+        ["switchover"] => record.handover.is_some(),
         ["acks", count] => {
             record.electorates.len() == 1
                 && record.current_electorate().is_some_and(|newest| newest.acks.to_string() == *count)

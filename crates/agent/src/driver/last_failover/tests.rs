@@ -36,7 +36,7 @@ fn following(asynchronous: bool, flushed: u64) -> View {
 }
 
 #[test]
-fn a_silent_master_is_lost_since_its_last_sign_of_life_until_the_gate_is_open() {
+fn a_silent_leader_is_lost_since_its_last_sign_of_life_until_the_gate_is_open() {
     let mut failovers = FailoverObserver::default();
     let following = following(false, 9000);
     failovers.observe(&following, &Decision::default(), seconds(10), wall());
@@ -71,7 +71,7 @@ fn a_suspicion_that_passed_is_forgotten_and_a_planned_change_is_called_so() {
 }
 
 #[test]
-fn asynchronous_loss_is_what_the_master_had_said_and_then_what_it_shows() {
+fn asynchronous_loss_is_what_the_leader_had_said_and_then_what_it_shows() {
     let mut failovers = FailoverObserver::default();
     failovers.observe(&following(true, 5300), &Decision::default(), seconds(1), wall());
     failovers.observe(&following(true, 5100), &because(Reason::LeaderReleased), seconds(2), wall());

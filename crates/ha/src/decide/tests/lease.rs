@@ -214,8 +214,8 @@ fn what_a_log_has_beyond_its_fork_is_not_what_the_leader_had() {
     assert!(wins(at(2, 990), later));
 }
 
-/// `pg-0` has handed over, and its log ended at 1000.
-fn handed_over(view: &mut View) {
+/// `pg-0` has switched over, and its log ended at 1000.
+fn switched_over(view: &mut View) {
     record_of(view).handover = Some(crate::record::Handover { to: None });
     let (sealed_below, position) = (Epoch(2), at(1, 1000));
     let report = Some(SealReport { sealed_below, position });
@@ -231,7 +231,7 @@ fn a_planned_successor_holds_everything_as_long_as_somebody_may() {
         let mut view = candidate(record, mine, None);
         view.settings.mode = crate::settings::DurabilityMode::Async;
         view.settings.max_lag_bytes = 100;
-        handed_over(&mut view);
+        switched_over(&mut view);
         for peer in view.peers.values_mut() {
             peer.heard_at = now;
         }
@@ -243,7 +243,7 @@ fn a_planned_successor_holds_everything_as_long_as_somebody_may() {
     memory = Memory::default();
     let mut view = candidate(leads_record(), at(1, 1000), None);
     view.settings.mode = crate::settings::DurabilityMode::Async;
-    handed_over(&mut view);
+    switched_over(&mut view);
     assert!(swap(&decide(&mut memory, &view, NOW)).is_some(), "at once");
 }
 

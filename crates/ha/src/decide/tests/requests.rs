@@ -112,7 +112,7 @@ fn forced_promotions_that_a_leader_refuses_are_void_for_ever() {
 }
 
 #[test]
-fn paused_nobody_leaves_for_the_controller_and_elections_go_on() {
+fn paused_nobody_leaves_for_the_operator_and_elections_go_on() {
     let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
     let mut leader = view(0, record(), postgres);
     leader.settings.leaving.insert(id(0).name);

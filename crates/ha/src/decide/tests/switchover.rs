@@ -3,7 +3,7 @@
 use super::*;
 use crate::record::Handover;
 
-fn handover(to: Option<u64>) -> Record {
+fn record_in_switchover(to: Option<u64>) -> Record {
     Record { handover: Some(Handover { to: to.map(|n| id(n).name) }), ..record() }
 }
 
@@ -28,7 +28,7 @@ fn a_leader_names_the_successor_that_the_user_prefers_of_those_that_are_near() {
 }
 
 #[test]
-fn a_stream_that_ends_in_a_handover_is_the_leaders_last_word() {
+fn a_stream_that_ends_in_a_switchover_is_the_leaders_last_word() {
     let seals = |record: Record, streaming: bool| {
         let Postgres::Standby(streamed) = standby(None, Some(upstream(0, 1))) else { unreachable!() };
         let mut view = view(1, record, Postgres::Standby(Standby { streaming, ..streamed }));
@@ -38,8 +38,8 @@ fn a_stream_that_ends_in_a_handover_is_the_leaders_last_word() {
             .actions
             .contains(&Action::Server(ServerAction::Seal { below: Epoch(2) }))
     };
-    assert!(seals(handover(Some(1)), false));
-    assert!(!seals(handover(Some(1)), true), "the last record may still come");
-    assert!(!seals(handover(None), false), "it waits for a successor, and leads meanwhile");
+    assert!(seals(record_in_switchover(Some(1)), false));
+    assert!(!seals(record_in_switchover(Some(1)), true), "the last record may still come");
+    assert!(!seals(record_in_switchover(None), false), "it waits for a successor, and leads meanwhile");
     assert!(!seals(record(), false), "it is only cut off");
 }

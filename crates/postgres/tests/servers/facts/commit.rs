@@ -12,7 +12,7 @@ const A_WHILE: Duration = Duration::from_millis(500);
 
 const CANCEL: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-each_major!(p01_a_waiting_commit_is_hidden_on_the_master_and_shown_on_a_standby, async |lab| {
+each_major!(p01_a_waiting_commit_is_hidden_on_the_primary_and_shown_on_a_standby, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let two = Member::standby_of(&mut one, 2).await;
     one.make_table().await;
@@ -109,7 +109,7 @@ each_major!(p06_a_restart_and_a_promotion_show_what_nobody_acknowledged, async |
     assert_eq!(seen, 1, "to clients of a promoted standby");
 });
 
-each_major!(p10_the_masters_own_position_moves_without_any_acknowledgement, async |lab| {
+each_major!(p10_the_primarys_own_position_moves_without_any_acknowledgement, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let absent = Member::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
@@ -134,7 +134,7 @@ each_major!(p15_alter_system_beats_the_rendered_file_where_it_is_allowed_and_is_
     assert_eq!(one.settings.write_protocol(&one.layout).await.unwrap(), !refused, "noticed and mended");
 });
 
-each_major!(p16_a_standby_and_the_master_show_two_commits_in_different_orders, async |lab| {
+each_major!(p16_a_standby_and_the_primary_show_two_commits_in_different_orders, async |lab| {
     let mut one = Member::primary(&lab, 1).await;
     let two = Member::standby_of(&mut one, 2).await;
     one.make_table().await;
@@ -145,8 +145,8 @@ each_major!(p16_a_standby_and_the_master_show_two_commits_in_different_orders, a
     let second = "SET synchronous_commit = local; INSERT INTO public.t VALUES (2)";
     client.batch_execute(second).await.unwrap();
     let sum = "SELECT coalesce(sum(x), 0)::bigint FROM public.t";
-    let on_master: i64 = one.session().await.value("read", sum, &[]).await.unwrap();
+    let on_primary: i64 = one.session().await.value("read", sum, &[]).await.unwrap();
     let on_standby: i64 = two.session().await.value("read", sum, &[]).await.unwrap();
-    assert_eq!((on_master, on_standby), (2, 1), "each sees the one that the other lacks");
+    assert_eq!((on_primary, on_standby), (2, 1), "each sees the one that the other lacks");
     assert!(!waiting.is_finished());
 });

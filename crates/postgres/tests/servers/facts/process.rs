@@ -51,7 +51,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     std::fs::write(&file, history.render()).unwrap();
     std::fs::remove_file(two.layout.standby_signal()).unwrap();
     two.start_primary().await;
-    let Observation::Primary(seen) = two.observe().await else { panic!("no master") };
+    let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
     assert_eq!(seen.timeline, Timeline(1), "writable on a timeline that is somebody else's by now");
     two.kill().await;
     // The agent prevents this: it creates the signal file before every start, unless the member may lead.

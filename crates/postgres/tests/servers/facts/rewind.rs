@@ -14,7 +14,7 @@ use postgres::{Major, promote};
 
 const REWIND: Duration = Duration::from_secs(120);
 
-/// A master that wrote what nobody acknowledged, dead, and its promoted successor, which has not checkpointed yet.
+/// A primary that wrote what nobody acknowledged, dead, and its promoted successor, which has not checkpointed yet.
 async fn diverged(lab: &std::sync::Arc<crate::common::Lab>) -> (Member, Member) {
     let mut one = Member::primary(lab, 1).await;
     let mut two = Member::standby_of(&mut one, 2).await;

@@ -119,7 +119,7 @@ impl State {
 
     /// Why it is not whole: one primary to which the Service leads, everybody ready, and all others stream on its timeline
     /// and count for its commits.
-    pub(super) fn deficiency(&self, instances: usize, route: &[String]) -> Option<String> {
+    pub(super) fn deficiency(&self, member_count: usize, route: &[String]) -> Option<String> {
         let Some(primary) = self.primary() else { return Some("nobody holds the lock".to_owned()) };
         if !primary.is_primary() {
             return Some(format!("{} holds the lock and is no primary", primary.pod.name));
@@ -130,8 +130,8 @@ impl State {
         if route.iter().map(Some).collect::<Vec<_>>() != [primary.pod.ip.as_ref()] {
             return Some(format!("the Service leads to {route:?}"));
         }
-        if self.members.len() != instances {
-            return Some(format!("{} pods, wanted {instances}", self.members.len()));
+        if self.members.len() != member_count {
+            return Some(format!("{} pods, wanted {member_count}", self.members.len()));
         }
         if let Some(member) = self.members.iter().find(|member| !member.pod.ready || member.pod.terminating) {
             return Some(format!("{} is not ready or terminating", member.pod.name));

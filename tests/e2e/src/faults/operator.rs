@@ -1,4 +1,4 @@
-//! Scales the controller, or kills it.
+//! Scales the operator, or kills it.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// The wanted number of replicas.
 pub(super) async fn replicas(world: &World, namespace: &str, name: &str) -> Result<i32> {
-    let deployment = world.api::<Deployment>(namespace).get(name).await.context("look at the controller")?;
+    let deployment = world.api::<Deployment>(namespace).get(name).await.context("look at the operator")?;
     Ok(deployment.spec.replicas.unwrap_or(1))
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn scale(world: &World, namespace: &str, name: &str, replicas: 
     let labels = changed.spec.selector.match_labels.unwrap_or_default();
     let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let (pods, of_it) = (world.api::<Pod>(namespace), ListParams::default().labels(&labels.join(",")));
-    wait::until("the controller's pods are gone", HEAL, async || {
+    wait::until("the operator's pods are gone", HEAL, async || {
         let left = pods.list(&of_it).await?.items;
         wait::when(left.is_empty(), || format!("{} pods", left.len()))
     })
