@@ -7,9 +7,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-mod wanted;
+mod agent_interface;
 
-pub use wanted::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
+pub use agent_interface::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 
 /// A role of PostgreSQL. One that may log in gets a Secret `<name>-login` with the same keys as `<cluster>-app`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]

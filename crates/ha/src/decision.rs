@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
-use crate::awaited::Awaited;
 use crate::types::{Epoch, Instant, Lsn, MemberId, Position};
+use crate::wait_reasons::Awaited;
 
 /// Why a member that a human wants to lead by force does not promote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -69,8 +69,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Takes one line. For a decision, answers what this code decides now and what the agent had decided.
-    pub fn take<D>(&mut self, line: ReadLine<D>) -> Option<(Decision, D)> {
+    /// Applies one line of the log. For a decision, returns what this code decides now and what the agent had decided.
+    pub fn apply_line<D>(&mut self, line: ReadLine<D>) -> Option<(Decision, D)> {
         match line {
             ReadLine::Started { lease_from } => {
                 self.memory = Memory::default().resumed(lease_from);

@@ -13,7 +13,6 @@
 
 pub mod action;
 pub mod announcement;
-pub mod awaited;
 pub mod decide;
 pub mod decision;
 pub mod decision_log;
@@ -28,10 +27,10 @@ pub mod self_report;
 pub mod settings;
 pub mod types;
 pub mod view;
+pub mod wait_reasons;
 
 pub use action::{Action, FenceToken, Purpose, RouteAction, ServerAction, ServerActionKind, StopMode, Swap};
 pub use announcement::{Announcement, Condition, Echo, SealReport};
-pub use awaited::Awaited;
 pub use decide::{decide, names_for};
 pub use decision::{Decision, Reason, Refusal};
 pub use electorate::{Electorate, satisfied};
@@ -45,3 +44,4 @@ pub use types::{Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Po
 pub use view::{
     Gate, Names, Peer, Postgres, Primary, RecordView, Route, Standby, Stopped, Upstream, View, Walsender,
 };
+pub use wait_reasons::Awaited;

@@ -13,7 +13,7 @@ fn an_older_log_replays_to_the_same_decisions() {
     let mut acted = 0;
     for line in include_str!("samples/decisions.jsonl").lines() {
         let line: ReadLine<Value> = serde_json::from_str(line).unwrap();
-        if let Some((now, then)) = replay.take(line) {
+        if let Some((now, then)) = replay.apply_line(line) {
             assert_eq!(serde_json::to_value(&now).unwrap(), then);
             acted += now.actions.len();
         }

@@ -29,7 +29,7 @@ pub fn replay(text: &str) -> anyhow::Result<String> {
             ReadLine::Decided { .. } => decisions += 1,
         }
         anyhow::ensure!(starts > 0, "line {number}: the log does not begin with the start of an agent");
-        if let Some((ours, theirs)) = replay.take(read) {
+        if let Some((ours, theirs)) = replay.apply_line(read) {
             let ours = serde_json::to_value(&ours)?;
             anyhow::ensure!(
                 ours == theirs,

@@ -137,7 +137,7 @@ mod tests {
         let mut compared = 0;
         for line in text.lines() {
             let line: ReadLine<serde_json::Value> = serde_json::from_str(line).unwrap();
-            if let Some((now, then)) = replay.take(line) {
+            if let Some((now, then)) = replay.apply_line(line) {
                 assert_eq!(serde_json::to_value(&now).unwrap(), then);
                 compared += 1;
             }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ha::awaited::Awaited;
+use ha::wait_reasons::Awaited;
 use ha::{Decision, Instant, MemberName, Reason, View};
 
 use super::inspect::rejects_connections;
@@ -154,7 +154,7 @@ mod tests {
         Decision { because, ..Decision::default() }
     }
 
-    fn seen<'a>(readiness: &'a Readiness, decision: &'a Decision) -> Symptoms<'a> {
+    fn symptoms_of<'a>(readiness: &'a Readiness, decision: &'a Decision) -> Symptoms<'a> {
         Symptoms { readiness, decision, failing: None, volume: None }
     }
 
@@ -180,16 +180,16 @@ mod tests {
     fn what_lasts_is_told_once_and_what_ends_soon_never() {
         let mut problem = LastingProblem::default();
         let why = not_ready("does not follow the leader pg-0 yet");
-        assert_eq!(problem.observe(seen(&why, &removed(1)), at(0)), None);
-        assert_eq!(problem.observe(seen(&why, &removed(2)), at(9)), None);
-        let told = problem.observe(seen(&why, &removed(3)), at(10)).expect("it has lasted");
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(1)), at(0)), None);
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(2)), at(9)), None);
+        let told = problem.observe(symptoms_of(&why, &removed(3)), at(10)).expect("it has lasted");
         assert_eq!(
             told,
             "does not follow the leader pg-0 yet; the leader no longer has the WAL that this member needs, so it is \
              cloned anew"
         );
-        assert_eq!(problem.observe(seen(&Readiness::Ready, &Decision::default()), at(11)), None);
-        assert_eq!(problem.observe(seen(&why, &removed(3)), at(12)), None, "it begins anew");
+        assert_eq!(problem.observe(symptoms_of(&Readiness::Ready, &Decision::default()), at(11)), None);
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(3)), at(12)), None, "it begins anew");
     }
 
     #[test]
@@ -204,7 +204,8 @@ mod tests {
         for second in 0..=10 {
             let (readiness, decision) = &states[second % 2];
             let failing = Some(("start-standby", "PostgreSQL does not start: no such library"));
-            told = problem.observe(Symptoms { failing, ..seen(readiness, decision) }, at(second as u64));
+            told =
+                problem.observe(Symptoms { failing, ..symptoms_of(readiness, decision) }, at(second as u64));
         }
         assert_eq!(told.as_deref(), Some("start-standby fails: PostgreSQL does not start: no such library"));
     }
@@ -215,11 +216,11 @@ mod tests {
         let readiness = not_ready("there is no data yet");
         let forming = Decision { because: vec![Reason::Initialising], ..Decision::default() };
         for second in 0..60 {
-            assert_eq!(problem.observe(seen(&readiness, &forming), at(second)), None);
+            assert_eq!(problem.observe(symptoms_of(&readiness, &forming), at(second)), None);
         }
         let failing = Some(("initialise", "no such locale"));
-        problem.observe(Symptoms { failing, ..seen(&readiness, &forming) }, at(60));
-        let told = problem.observe(Symptoms { failing, ..seen(&readiness, &forming) }, at(70));
+        problem.observe(Symptoms { failing, ..symptoms_of(&readiness, &forming) }, at(60));
+        let told = problem.observe(Symptoms { failing, ..symptoms_of(&readiness, &forming) }, at(70));
         assert_eq!(told.as_deref(), Some("initialise fails: no such locale"));
     }
 
@@ -230,7 +231,7 @@ mod tests {
         for (now, error) in [(0, "line 3: no such type"), (10, "line 12: no such type")] {
             assert_eq!(
                 problem.observe(
-                    Symptoms { failing: Some(("initialise", error)), ..seen(&ready, &decision) },
+                    Symptoms { failing: Some(("initialise", error)), ..symptoms_of(&ready, &decision) },
                     at(now)
                 ),
                 None
@@ -244,13 +245,16 @@ mod tests {
         let fails = |process: u32| format!("process {process} ended");
         let decision = Decision::default();
         let (first, second) = (fails(1), fails(2));
-        problem.observe(Symptoms { failing: Some(("clone", &first)), ..seen(&ready, &decision) }, at(0));
-        let told = problem
-            .observe(Symptoms { failing: Some(("clone", &second)), ..seen(&ready, &decision) }, at(20));
+        problem
+            .observe(Symptoms { failing: Some(("clone", &first)), ..symptoms_of(&ready, &decision) }, at(0));
+        let told = problem.observe(
+            Symptoms { failing: Some(("clone", &second)), ..symptoms_of(&ready, &decision) },
+            at(20),
+        );
         assert_eq!(told.as_deref(), Some("clone fails: process 1 ended"));
-        problem.observe(Symptoms { volume: Some("nearly full"), ..seen(&ready, &decision) }, at(21));
-        let told =
-            problem.observe(Symptoms { volume: Some("nearly full"), ..seen(&ready, &decision) }, at(31));
+        problem.observe(Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) }, at(21));
+        let told = problem
+            .observe(Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) }, at(31));
         assert_eq!(told.as_deref(), Some("nearly full"));
     }
 }

@@ -20,13 +20,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::action::Purpose;
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
 use crate::settings::DurabilityMode;
 use crate::types::{Instant, MemberName, Position};
 use crate::view::{Primary, RecordView};
+use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::agreement;

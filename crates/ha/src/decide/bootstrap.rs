@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::action::{Purpose, ServerAction, StopMode};
 use crate::announcement::Condition;
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::electorate::Electorate;
 use crate::promise::Bootstrap;
@@ -17,6 +16,7 @@ use crate::record::{Phase, Record};
 use crate::rules::Rule;
 use crate::types::{Epoch, Timeline};
 use crate::view::Postgres;
+use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::DecisionContext;

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use crate::action::{Purpose, ServerAction};
 use crate::announcement::Condition;
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::record::LeaderId;
 use crate::rules::Rule;
 use crate::settings::WhenShort;
 use crate::types::{MemberId, MemberName, Position};
 use crate::view::Standby;
+use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::DecisionContext;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use crate::action::{Action, Purpose, ServerAction, Swap};
 use crate::announcement::Announcement;
-use crate::awaited::Awaited;
 use crate::decision::{Decision, Reason};
 use crate::electorate::Electorate;
 use crate::memory::Memory;
@@ -13,6 +12,7 @@ use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
 use crate::types::{Epoch, Instant, MemberId, Version};
 use crate::view::{Names, Peer, View};
+use crate::wait_reasons::Awaited;
 
 /// An older announcement says nothing about the present. Five heartbeats.
 pub(super) const FRESH: Duration = Duration::from_secs(1);

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use crate::action::Purpose;
 use crate::announcement::Condition;
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::electorate::Electorate;
 use crate::memory::Track;
@@ -19,6 +18,7 @@ use crate::rules::Rule;
 use crate::settings::{DurabilityMode, WhenShort};
 use crate::types::{Lsn, MemberId};
 use crate::view::{Gate, Primary};
+use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::{DecisionContext, names_for};

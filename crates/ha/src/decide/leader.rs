@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 
 use crate::action::{Purpose, RouteAction, ServerAction};
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::record::Record;
 use crate::rules::Rule;
 use crate::settings::{DurabilityMode, WhenShort};
 use crate::types::MemberId;
 use crate::view::{Gate, Primary, Route};
+use crate::wait_reasons::Awaited;
 
 use super::context::{DecisionContext, names_for};
 use super::standby::leader_opens_first_until;

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::promise::Bootstrap;
 use crate::record::{LeaderId, Record};
 use crate::rules::Rule;
 use crate::types::MemberId;
 use crate::view::{Gate, Postgres, Route, Standby, Stopped};
+use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 #[cfg(any(test, feature = "switchable-rules"))]

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use crate::action::{ServerAction, ServerActionKind, StopMode};
 use crate::announcement::Condition;
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::memory::Repair;
 use crate::record::LeaderId;
 use crate::rules::Rule;
 use crate::types::{Lsn, Position};
 use crate::view::{Standby, Stopped, Upstream};
+use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use crate::action::{ServerAction, StopMode};
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::promise::Bootstrap;
 use crate::types::Instant;
 use crate::view::{Postgres, Standby, Stopped, Upstream};
+use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};

@@ -12,11 +12,11 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
-use crate::awaited::Awaited;
 use crate::decision::Reason;
 use crate::record::{Handover, Record};
 use crate::types::MemberName;
 use crate::view::Primary;
+use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 

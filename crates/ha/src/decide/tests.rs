@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::decide;
 use crate::action::{Action, Purpose, RouteAction, ServerAction, StopMode, Swap};
 use crate::announcement::{Announcement, Condition, SealReport};
-use crate::awaited::Awaited;
 use crate::decision::{Decision, Reason};
 use crate::electorate::Electorate;
 use crate::lost_record::kept;
@@ -20,6 +19,7 @@ use crate::types::{
 use crate::view::{
     Gate, Names, Peer, Postgres, Primary, RecordView, Route, Standby, Stopped, Upstream, View, Walsender,
 };
+use crate::wait_reasons::Awaited;
 
 const NOW: Instant = Instant(1_000_000_000_000);
 

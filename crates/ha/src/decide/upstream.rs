@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::awaited::Awaited;
 use crate::view::Upstream;
+use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 

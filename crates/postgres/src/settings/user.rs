@@ -113,19 +113,19 @@ mod tests {
     use super::*;
     use crate::wal::SegmentSize;
 
-    fn one(key: &str, value: &str) -> Result<UserParameters, UserParametersError> {
+    fn single_parameter(key: &str, value: &str) -> Result<UserParameters, UserParametersError> {
         UserParameters::new([(key.to_owned(), value.to_owned())], [])
     }
 
     #[test]
     fn users_override_defaults_and_nothing_else() {
         let retention = WalRetention::of_volume(10 << 30, 10 << 30, SegmentSize::new(4 << 20).unwrap());
-        let user = one("wal_keep_size", "3GB").unwrap().with_retention(retention);
+        let user = single_parameter("wal_keep_size", "3GB").unwrap().with_retention(retention);
         let file = user.render(Major(18)).unwrap();
         assert!(file.contains("\nwal_keep_size = '3GB'") && !file.contains("\nwal_keep_size = '1024MB'"));
         assert!(file.contains("\nmax_slot_wal_keep_size = '2048MB'"));
-        assert!(matches!(one("fsync", "off"), Err(UserParametersError::Refused(_))));
-        assert!(matches!(one("work_mem", "1\nfsync=off"), Err(UserParametersError::Setting(_))));
+        assert!(matches!(single_parameter("fsync", "off"), Err(UserParametersError::Refused(_))));
+        assert!(matches!(single_parameter("work_mem", "1\nfsync=off"), Err(UserParametersError::Setting(_))));
         let libraries = |name: &str| UserParameters::new([], [name.to_owned()]);
         assert!(libraries("a, b").is_err() && libraries("../x").is_err());
         let file = libraries("pg_stat_statements").unwrap().render(Major(18)).unwrap();
@@ -138,7 +138,7 @@ mod tests {
         let silent = UserParameters::default();
         assert!(of(&silent, 19).contains("\noutput_plugin_libraries = ''\n"));
         assert!(!of(&silent, 18).contains(PLUGINS), "an older minor version does not know it");
-        let file = of(&one(PLUGINS, "pgoutput").unwrap(), 19);
+        let file = of(&single_parameter(PLUGINS, "pgoutput").unwrap(), 19);
         assert_eq!(file.matches(PLUGINS).count(), 1);
         assert!(file.contains("\noutput_plugin_libraries = 'pgoutput'\n"));
     }

@@ -74,7 +74,7 @@ mod tests {
         assert!(ensure_same_timeline(&record, Timeline(4)).is_err(), "the record is behind");
     }
 
-    fn said(postgres: Postgres) -> Announcement {
+    fn announcement_after_rewind(postgres: Postgres) -> Announcement {
         let mut view = view(record(1, 4), postgres);
         view.promise.catching_up = Some(Timeline(1));
         view.promise.sealed_below = Epoch(5);
@@ -84,18 +84,21 @@ mod tests {
     #[test]
     fn i2_what_is_not_consistent_reports_no_end_and_confirms_no_flush() {
         // The server accepts no connections, so the probe can only report `Starting`.
-        let starting = said(Postgres::Starting);
+        let starting = announcement_after_rewind(Postgres::Starting);
         assert_eq!((starting.condition, &starting.report), (Condition::Starting, &None));
         assert_eq!((starting.flushed, starting.timeline, &starting.streams_from), (None, None, &None));
         assert_eq!(starting.sealed_below, Epoch(5), "the seal itself holds");
         // The stopped server reports no position either, even if its control file has one.
         let end = Position { timeline: Timeline(1), lsn: Lsn(100) };
         let stopped = Stopped { timeline: Timeline(1), was_standby: false, clean: true, end: Some(end) };
-        assert_eq!(said(Postgres::Stopped(stopped)).report, None);
+        assert_eq!(announcement_after_rewind(Postgres::Stopped(stopped)).report, None);
         // A server that accepts connections is consistent, so its end of WAL is measured as usual.
         let Postgres::Standby(mut seen) = standby(None) else { panic!("a standby") };
-        assert_eq!(said(Postgres::Standby(seen.clone())).report, None);
+        assert_eq!(announcement_after_rewind(Postgres::Standby(seen.clone())).report, None);
         seen.end = Some(end);
-        assert_eq!(said(Postgres::Standby(seen)).report.map(|report| report.position), Some(end));
+        assert_eq!(
+            announcement_after_rewind(Postgres::Standby(seen)).report.map(|report| report.position),
+            Some(end)
+        );
     }
 }
