@@ -183,7 +183,7 @@ impl Default for FailoverSettings {
     }
 }
 
-/// Services whose slices the leader writes; slices are named by [`crate::names::endpoint_slice`].
+/// The Services whose EndpointSlices the leader writes, and which members it lists in them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceSettings {

@@ -55,7 +55,8 @@ impl Swap {
     }
 }
 
-/// Proof of a won compare-and-swap. Only [`Swap::won`] makes one. `Promote` and `StartPrimary` consume it.
+/// Proof of a won compare-and-swap. `Promote` and `StartPrimary` consume it. An agent gets one only from
+/// [`Swap::won`]. `FenceToken::read` also makes one, but only to replay a decision log.
 #[derive(Debug, PartialEq, Eq, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceToken {

@@ -1,4 +1,5 @@
-//! Queries at a fixed interval, each time on a new connection, which server answers and whether it is in recovery.
+//! The reader asks at a fixed interval which server answers and whether that server is in recovery. It opens a new
+//! connection for each query, because an open one would not show that a route has changed.
 
 use std::sync::Arc;
 use std::time::Duration;

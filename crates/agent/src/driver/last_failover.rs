@@ -1,9 +1,13 @@
 //! The last failover or switchover, as the new leader saw it: `status.lastFailover`.
 //!
 //! A failover begins with the former leader's last sign of life, its report that PostgreSQL has ended, or the
-//! announcement of a switchover. It ends when the new leader's gate opens. In quorum mode nothing is lost. In
-//! asynchronous mode and after a forced promotion, the loss is the WAL beyond the fork that the former leader has
-//! reported, then or later. Must never invent a number: values that this agent did not observe are left out.
+//! announcement of a switchover. It ends when the new leader's gate opens.
+//!
+//! In quorum mode nothing is lost. In asynchronous mode and after a forced promotion, the former leader may have written
+//! WAL beyond the point where the new timeline forks. The loss is measured from that point to the highest position that
+//! the former leader reports, before the failover or after its return.
+//!
+//! The agent leaves out values that it did not observe, because users would take a guess for a measurement.
 
 use std::time::Duration;
 
@@ -64,7 +68,8 @@ impl FailoverObserver {
         self.seen.as_ref().map(|seen| &seen.reported)
     }
 
-    /// To be called at every turn. `at`: the wall clock, for people.
+    /// Updates the observation from `view`. The main loop calls this at every turn, so that it sees when a failover
+    /// begins and ends. Durations use `now`; the wall-clock time `at` is only shown in the status.
     pub(crate) fn observe(&mut self, view: &View, decision: &Decision, now: Instant, at: Time) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let Some(leader) = &record.leader else { return };

@@ -15,9 +15,10 @@ pub enum PostmasterState {
         /// Its process id.
         pid: u32,
     },
-    /// The postmaster is gone or being killed, other processes of it may be left (P7).
+    /// The postmaster has exited or is being killed. Its child processes may still run, because they can outlive
+    /// it (P7).
     Ending {
-        /// How the postmaster ended, when it did.
+        /// How the postmaster ended, if it has ended already.
         last: Option<Exit>,
     },
 }
@@ -28,7 +29,7 @@ impl PostmasterState {
         matches!(self, Self::Gone { .. })
     }
 
-    /// The postmaster.
+    /// Returns the process id of the postmaster, or `None` if it is gone or ending.
     pub fn pid(&self) -> Option<u32> {
         match self {
             Self::Running { pid } => Some(*pid),

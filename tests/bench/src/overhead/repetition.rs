@@ -85,7 +85,8 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Starts the members, fills pgbench's tables, kills the members, then starts both them and their copies.
+    /// Starts two pairs of servers with the same data, one with agents and one without. The members fill pgbench's
+    /// tables first and are then killed, so that their directories do not change while they are copied.
     pub(super) async fn prepare(binaries: &Binaries, settings: Settings, clients: Vec<u32>) -> Result<Self> {
         let root = Scratch::new_in(&settings.storage.directory(), "o");
         let root = root.context("make a directory for the servers")?;
@@ -140,8 +141,8 @@ impl Bench {
         Ok((agents.seen(clients), bare.seen(clients)))
     }
 
-    /// Creates WAL files on all four servers that can be overwritten, as on a server that has run for a while. A commit
-    /// that needs a new file waits until it is filled with zeros, and how often that happens depends on chance.
+    /// Gives all four servers a stock of WAL files to recycle, as a server has after it has run for a while. Without
+    /// it, some commits would wait while PostgreSQL fills a new file with zeros, which adds noise to the results.
     async fn lay_out_wal(&self) -> Result<()> {
         for primary in [&self.pair.member(&self.primary)?.layout, self.bare.primary()] {
             let session = Session::open(primary, BOUND).await?;

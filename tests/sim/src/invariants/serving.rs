@@ -1,15 +1,16 @@
-//! Nobody is served before commits surely wait for the members in the record (I7), and before the new term is
-//! safe (I13).
+//! Checks that a primary serves clients only after its commits wait for the standbys in the record, and after enough
+//! of them hold the first WAL record of its epoch. Otherwise a failover could lose acknowledged commits (I7, I13).
 //!
-//! Judged when names are set and when a gate opens, from what PostgreSQL does and what is on disk.
+//! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the state of
+//! PostgreSQL and the disks, because the agent's own view may be wrong.
 
 use ha::{DurabilityMode, Names};
 
 use crate::world::World;
 
 impl World {
-    /// Judges new names: they are set after the record is widened, and are empty only when the leader commits
-    /// alone by the record (I7, I9).
+    /// Checks that new `synchronous_standby_names` match an electorate in the record, because an election asks only
+    /// the recorded standbys. The names may be empty only if such an electorate is empty (I7, I9).
     pub(crate) fn judge_named(&mut self, m: usize, names: &Names) {
         if !self.names_life_of(m) || self.is_forced_out(m) {
             return;
@@ -26,9 +27,13 @@ impl World {
         }
     }
 
-    /// Judges the opening of a leader's gate: every process waits for the members in the record (I7), w of them
-    /// have flushed this start's first record, and the next transaction id was read (I13). While an electorate
-    /// changes, either one will do, because an election has to hear both.
+    /// Checks three conditions when a leader opens its gate, because clients can commit from then on:
+    ///
+    /// - Every process of PostgreSQL waits for an electorate in the record (I7).
+    /// - As many standbys as a commit needs have flushed the first WAL record of this start (I13).
+    /// - The leader has read the next transaction id (I13).
+    ///
+    /// During a change the record has two electorates. Either one is enough, because an election must hear both.
     pub(super) fn judge_gate(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Async {
             return;
