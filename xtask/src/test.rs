@@ -133,8 +133,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     for line in lines {
         println!("{line}");
     }
-    for failure in failures {
-        println!("{failure}");
+    // Long lines are cut, so that the end of a log shows every failure. They were printed in full before.
+    for line in failures.iter().flat_map(|failure| failure.lines()) {
+        println!("{line:.300}");
     }
     println!("{} passed, {} failed", total.passed, total.failed);
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -109,7 +109,7 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 fn make(cache: &Cache, root: &Path) -> Result<()> {
-    packages::install(&["patchelf"])?;
+    packages::install(&["debian-archive-keyring", "mmdebstrap", "patchelf"])?;
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");

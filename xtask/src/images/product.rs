@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn an_image_has_its_bill_of_materials_inside_and_beside_it() {
         let directory = tempfile::tempdir().unwrap();
-        let [product, _] = &PRODUCTS;
+        // The other image would download pgBackRest into the empty cache.
+        let [_, product] = &PRODUCTS;
         for program in product.programs {
             std::fs::write(directory.path().join(program), program).unwrap();
         }
