@@ -141,6 +141,9 @@ pub struct Walsender {
     pub streaming: bool,
     /// Its flush position. None when it is NULL (P14).
     pub flushed: Option<Lsn>,
+    /// How far its standby has replayed, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replayed: Option<Lsn>,
 }
 
 /// A server out of recovery.

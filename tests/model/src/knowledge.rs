@@ -336,7 +336,9 @@ impl OwnState {
                 let walsenders = MemberIndex::ALL
                     .into_iter()
                     .filter_map(|who| Some((who.incarnation(), (*senders.of(who))?)))
-                    .map(|(id, at)| (id, Walsender { streaming: true, flushed: Some(lsn(at)) }))
+                    .map(|(id, at)| {
+                        (id, Walsender { streaming: true, flushed: Some(lsn(at)), replayed: None })
+                    })
                     .collect();
                 Postgres::Primary(Box::new(ha::Primary {
                     timeline: timeline(self.timeline),

@@ -184,6 +184,7 @@ impl World {
                 let walsender = |sender: &crate::member::Sender| Walsender {
                     streaming: true,
                     flushed: sender.flushed.map(lsn),
+                    replayed: None,
                 };
                 Postgres::Primary(Box::new(Primary {
                     timeline: Timeline(primary.timeline),

@@ -251,10 +251,12 @@ fn primary(context: &Context, seen: &server::Primary) -> ha::Primary {
     for sender in &seen.walsenders {
         let Some(member) = sender.member() else { continue };
         // Two connections of one member count as one member (I10), with the higher flush position.
-        let entry = walsenders.entry(member).or_insert(Walsender { streaming: false, flushed: None });
+        let entry =
+            walsenders.entry(member).or_insert(Walsender { streaming: false, flushed: None, replayed: None });
         if sender.is_streaming() {
             entry.streaming = true;
             entry.flushed = entry.flushed.max(sender.flushed);
+            entry.replayed = entry.replayed.max(sender.replayed);
         }
     }
     ha::Primary {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
 use crate::decision::Reason;
 use crate::record::{Handover, Record};
-use crate::types::MemberName;
+use crate::types::{Lsn, MemberId, MemberName};
 use crate::view::Primary;
 use crate::wait_reasons::Awaited;
 
@@ -29,23 +29,33 @@ const NEAR: u64 = 16 << 20;
 
 /// The successor: of the members that could take over at once, the one that the user prefers. In quorum mode it
 /// must be in the electorate. The stop sends it the WAL that it lacks.
+///
+/// Clients would wait while the successor replays a backlog, so only a terminating leader accepts such a member.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;
+    let is_near = |at: Lsn| primary.flushed.0.saturating_sub(at.0) <= NEAR;
+    let has_backlog = |member: &MemberId| {
+        let replayed = primary.walsenders.get(&member.incarnation).and_then(|sender| sender.replayed);
+        replayed.is_some_and(|at| !is_near(at))
+    };
     let able = ctx.fresh_peers().filter(|said| {
         (newest.members.contains(&said.member) || ctx.record().has_lease())
             && !said.terminating
             && !settings.is_leaving(&said.member.name)
             && settings.electable.contains(&said.member.name)
             && said.sealed_below <= ctx.epoch()
-            && primary.walsenders.get(&said.member.incarnation).is_some_and(|sender| {
-                sender.streaming
-                    && sender.flushed.is_some_and(|at| primary.flushed.0.saturating_sub(at.0) <= NEAR)
-            })
+            && (ctx.view.terminating || !has_backlog(&said.member))
+            && primary
+                .walsenders
+                .get(&said.member.incarnation)
+                .is_some_and(|sender| sender.streaming && sender.flushed.is_some_and(is_near))
     });
-    able.map(|said| &said.member.name)
-        .min_by_key(|name| (Reverse(settings.priority(name)), name.ordinal(), *name))
-        .cloned()
+    able.map(|said| (has_backlog(&said.member), &said.member.name))
+        .min_by_key(|&(has_backlog, name)| {
+            (has_backlog, Reverse(settings.priority(name)), name.ordinal(), name)
+        })
+        .map(|(_, name)| name.clone())
 }
 
 /// Switches over when that is wanted and possible. True when nothing else is left to do.

@@ -173,7 +173,7 @@ fn upstream(n: u64, epoch: u64) -> Upstream {
 }
 
 fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Primary {
-    let sender = |at: u64| Walsender { streaming: true, flushed: Some(Lsn(at)) };
+    let sender = |at: u64| Walsender { streaming: true, flushed: Some(Lsn(at)), replayed: None };
     Primary {
         timeline: Timeline(1),
         control_timeline: Timeline(1),

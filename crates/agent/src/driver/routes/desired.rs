@@ -166,7 +166,7 @@ mod tests {
     }
 
     fn sender(flushed: u64) -> Walsender {
-        Walsender { streaming: true, flushed: Some(Lsn(flushed)) }
+        Walsender { streaming: true, flushed: Some(Lsn(flushed)), replayed: None }
     }
 
     /// All inputs of `readers`; each case changes one of them.

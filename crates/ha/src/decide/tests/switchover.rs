@@ -43,3 +43,22 @@ fn a_stream_that_ends_in_a_switchover_is_the_leaders_last_word() {
     assert!(!seals(record_in_switchover(None), false), "it waits for a successor, and leads meanwhile");
     assert!(!seals(record(), false), "it is only cut off");
 }
+
+#[test]
+fn a_member_with_a_backlog_succeeds_only_a_terminating_leader_and_only_as_the_last_choice() {
+    let named = |behind: &[u64], terminating| {
+        let mut leads = primary(&[1, 2], &[(1, 1 << 30), (2, 1 << 30)], Gate::Open);
+        leads.flushed = Lsn(1 << 30);
+        for member in behind {
+            leads.walsenders.get_mut(&Incarnation(*member)).unwrap().replayed = Some(Lsn(100));
+        }
+        let mut view = view(0, record(), Postgres::Primary(Box::new(leads)));
+        view.settings.leaving.insert(id(0).name);
+        view.terminating = terminating;
+        hear(&mut view, said(1));
+        hear(&mut view, said(2));
+        swap(&decide(&mut Memory::default(), &view, NOW)).and_then(|swap| swap.record.handover.clone()?.to)
+    };
+    assert_eq!([named(&[1], false), named(&[1], true)], [Some(id(2).name), Some(id(2).name)]);
+    assert_eq!([named(&[1, 2], false), named(&[1, 2], true)], [None, Some(id(1).name)]);
+}
