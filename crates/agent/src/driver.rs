@@ -12,6 +12,7 @@ mod archive_state;
 mod archiving;
 mod cluster_config;
 mod context;
+mod crash_loop;
 mod decision_log;
 mod event_sender;
 mod events;
@@ -72,6 +73,7 @@ use crate::peers::Channel;
 use crate::postmaster::Postmaster;
 use act_slot::{Act, ActSlot, EndedAct};
 use context::Context;
+use crash_loop::CrashLoop;
 use decision_log::DecisionLog;
 use event_sender::EventSender;
 use events::ReportedEvents;
@@ -118,6 +120,7 @@ struct Driver {
     reported_events: ReportedEvents,
     problem: LastingProblem,
     long_recovery: LongRecovery,
+    crash_loop: CrashLoop,
     record_upkeep: RecordUpkeep,
     switchover_checkpoints: SwitchoverCheckpoints,
     pod_termination: PodTermination,
@@ -197,10 +200,13 @@ impl Driver {
         let found = self.context.findings.borrow().clone();
         self.status.set_findings(&found);
         self.status.set_progress(self.context.act_progress.text());
+        let (readiness, postmaster) = (self.status.readiness(), &self.context.postmaster);
+        let is_over = readiness.is_ready() || self.act_slot.busy_with().is_some();
+        self.crash_loop.observe(postmaster.current_state(), is_over, || postmaster.start_errors());
         let seen = member_problem::Symptoms {
-            readiness: &self.status.readiness(),
+            readiness: &readiness,
             decision: &decision,
-            failing: self.act_slot.repeated_failure(now),
+            failing: self.act_slot.repeated_failure(now).or(self.crash_loop.failure()),
             volume: found.volume.as_deref(),
         };
         let problem = self.problem.observe(seen, now);

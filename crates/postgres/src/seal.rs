@@ -72,7 +72,6 @@ pub async fn stop_receiving(
     settings: &Settings,
     bound: Duration,
 ) -> Result<(), SealError> {
-    let deadline = Deadline::after(bound);
     let sealed = Settings { protocol: settings.protocol.sealed(), ..settings.clone() };
     let cluster_name = &sealed.protocol.cluster_name;
     let (written, recovers, found) = tokio::join!(
@@ -85,7 +84,8 @@ pub async fn stop_receiving(
         return Err(SealError::NotInRecovery);
     }
     let mut found = found?;
-    let patience = Deadline::after(PATIENCE.min(bound));
+    // The time counts from here, because a slow disk may have taken all of it for the file.
+    let (deadline, patience) = (Deadline::after(bound), Deadline::after(PATIENCE.min(bound)));
     let mut what = "the startup process did not confirm";
     loop {
         if deadline.passed() {

@@ -351,7 +351,7 @@ pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::R
 }
 
 /// Opens a transaction with more subtransactions than a snapshot holds.
-async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<Session> {
+pub(crate) async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<Session> {
     let session = Session::open(&cluster.member(member).layout, Duration::from_secs(10)).await?;
     let mut script = "BEGIN; CREATE TEMPORARY TABLE many (i int)".to_owned();
     for number in 0..70 {
@@ -363,7 +363,11 @@ async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<
 
 /// Makes the standby's next start begin at the leader's current position: the standby replays a new checkpoint and
 /// makes a restartpoint of it.
-async fn restart_from_now_on(cluster: &TestCluster, leader: &str, standby: &str) -> anyhow::Result<()> {
+pub(crate) async fn restart_from_now_on(
+    cluster: &TestCluster,
+    leader: &str,
+    standby: &str,
+) -> anyhow::Result<()> {
     let leader = Session::open(&cluster.member(leader).layout, Duration::from_secs(10)).await?;
     leader.batch("write a checkpoint", "CHECKPOINT").await?;
     let written = postgres::promote::flush_position(&leader).await?.to_string();

@@ -8,7 +8,7 @@ use postgres::{Binaries, Session};
 use rustix::process::{Pid, Signal, kill_process};
 use throttle::Throttle;
 
-use crate::crash_scenarios::{CrashScenario, is};
+use crate::crash_scenarios::{CrashScenario, is, many_savepoints, restart_from_now_on};
 use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::suite;
 use crate::test_cluster::TestCluster;
@@ -26,6 +26,7 @@ pub(crate) async fn run(binaries: &Binaries, verbose: bool) -> bool {
     let lived = async {
         CrashScenario::Bootstrap.run(&cluster, None, None).await?;
         CrashScenario::Clone.run(&cluster, None, None).await?;
+        follow_with_new_parameters(&cluster).await?;
         recover_with_new_parameters(&cluster).await?;
         switch_over_with_dirty_pages(&cluster).await
     };
@@ -42,15 +43,49 @@ pub(crate) async fn run(binaries: &Binaries, verbose: bool) -> bool {
     }
 }
 
+/// Changes a parameter that needs a restart, and waits until the standby has accepted it.
+async fn change_buffers(cluster: &TestCluster, buffers: &str) -> anyhow::Result<()> {
+    cluster.apply_settings(TestSettings { buffers, ..DEFAULT_SETTINGS });
+    let accepted = cluster.member("pg-1").layout.volume().join("matriarch/kept/parameters.json");
+    until("new parameters", async || {
+        std::fs::read_to_string(&accepted).is_ok_and(|it| it.contains(buffers)).then_some(())
+    })
+    .await
+}
+
+/// Waits until the standby accepts connections, and returns that parameter.
+async fn read_buffers(cluster: &TestCluster) -> anyhow::Result<String> {
+    until("an answer", async || {
+        let session = Session::open(&cluster.member("pg-1").layout, STATEMENT).await.ok()?;
+        session.value("look at a parameter", "SHOW shared_buffers", &[]).await.ok()
+    })
+    .await
+}
+
+/// A standby that starts with new parameters streams although an open transaction keeps it from accepting connections
+/// (P29). Otherwise it would never learn that the transaction has ended.
+async fn follow_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
+    let standby = cluster.member("pg-1");
+    change_buffers(cluster, "20MB").await?;
+    let open = many_savepoints(cluster, "pg-0").await?;
+    restart_from_now_on(cluster, "pg-0", "pg-1").await?;
+    let before = standby.process(": walreceiver");
+    standby.kill();
+    standby.start();
+    until("a new stream", async || standby.process(": walreceiver").filter(|pid| Some(*pid) != before))
+        .await?;
+    anyhow::ensure!(Session::open(&standby.layout, STATEMENT).await.is_err(), "it accepts connections");
+    open.batch("end the transaction", "COMMIT").await?;
+    open.batch("log that no such transaction runs", "CHECKPOINT").await?;
+    let buffers = read_buffers(cluster).await?;
+    anyhow::ensure!(buffers == "20MB", "the new parameters were given up: {buffers}");
+    Ok(())
+}
+
 /// A standby keeps its new parameters even if its first start with them needs a long recovery.
 async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
-    cluster.apply_settings(TestSettings { buffers: "24MB", ..DEFAULT_SETTINGS });
-    let accepted = standby.layout.volume().join("matriarch/kept/parameters.json");
-    until("new parameters", async || {
-        std::fs::read_to_string(&accepted).is_ok_and(|it| it.contains("24MB")).then_some(())
-    })
-    .await?;
+    change_buffers(cluster, "24MB").await?;
     // Prevent restartpoints, so that there is much to replay.
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
@@ -74,11 +109,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let startup = until("a recovery", async || standby.process(": startup")).await?;
     let began = Instant::now();
     let throttle = Throttle::process(startup, 2 << 20);
-    let buffers = until("an answer", async || {
-        let session = Session::open(&standby.layout, STATEMENT).await.ok()?;
-        session.value::<String>("look at a parameter", "SHOW shared_buffers", &[]).await.ok()
-    })
-    .await?;
+    let buffers = read_buffers(cluster).await?;
     drop(throttle);
     let took = began.elapsed();
     println!("slow work: recovered after {:.1} s", took.as_secs_f64());

@@ -115,6 +115,15 @@ fn explain_reason(reason: &Reason) -> Option<String> {
         Reason::ForceWaits { .. } => "a forced promotion waits for a safe election first",
         Reason::RecordTampered { why } => return Some(format!("the record (Lease) is not usable: {why}")),
         Reason::Waiting { what: Awaited::Recovery } => "PostgreSQL replays WAL",
+        Reason::Waiting { what: Awaited::HumanForLostData } => {
+            "its data directory is gone, although the record relies on it; bring its volume back, or see docs/failover.md#several-at-once"
+        }
+        Reason::Waiting { what: Awaited::HumanForHalfRewound } => {
+            "it is the recorded leader, and its half-rewound data cannot be started; see docs/failover.md#several-at-once"
+        }
+        Reason::Waiting { what: Awaited::Acknowledgers } => {
+            "too few standbys acknowledge its writes; bring them back, or set spec.durability.whenShort to continue"
+        }
         Reason::Waiting { what } => {
             let what = serde_json::to_value(what).ok()?;
             return Some(format!("it waits for {}", what.as_str()?));

@@ -19,6 +19,7 @@ use super::act_slot::ActSlot;
 use super::archive_state::Archiving;
 use super::cluster_config::ClusterConfigWatch;
 use super::context::{ActCounters, Context};
+use super::crash_loop::CrashLoop;
 use super::decision_log::DecisionLog;
 use super::event_sender::EventSender;
 use super::events::ReportedEvents;
@@ -133,6 +134,7 @@ impl Driver {
             reported_events: ReportedEvents::default(),
             problem: LastingProblem::default(),
             long_recovery: LongRecovery::default(),
+            crash_loop: CrashLoop::default(),
             record_upkeep: RecordUpkeep::default(),
             switchover_checkpoints: SwitchoverCheckpoints::default(),
             pod_termination: PodTermination::default(),

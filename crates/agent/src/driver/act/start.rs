@@ -28,8 +28,8 @@ use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterState, StartCommand};
 
 const CONTROL: Duration = Duration::from_secs(10);
-/// How long the start of a standby is watched. It may take longer, because it may need its upstream to become
-/// consistent.
+/// A standby that rejects connections for this long counts as started. It may accept none before it has an upstream
+/// (P29), which only the next act gives it.
 const WATCH_STANDBY: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery itself has no
 /// time limit; a stop or a seal replaces the act.
@@ -40,12 +40,7 @@ const POLL: Duration = Duration::from_millis(25);
 /// rewound to, because it needs that WAL to become consistent.
 pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     launch_standby(context).await?;
-    let state = context.parameters.get();
-    // A server may hang instead of failing when its parameters are new, for example when they ask for too much memory.
-    if state.proved.is_some() && state.accepted != state.proved {
-        return wait_until_up(context).await;
-    }
-    tokio::time::timeout(WATCH_STANDBY, wait_for_session(context)).await.unwrap_or(Ok(()))
+    wait_until_up(context).await
 }
 
 /// Like [`start_standby`], but does not wait for the server to come up.
@@ -186,15 +181,13 @@ pub(super) async fn launch_with_parameters(
     Ok(())
 }
 
-/// Waits until the server accepts connections, as long as recovery makes progress. If it stalls, kills the server and
-/// restores the last parameters that it has run with.
+/// Waits until the server is up, as long as it makes progress. A server may hang instead of failing, for example in a
+/// library. Then it is killed, and the last parameters that it has run with are restored.
 pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     match run_unless_stalled(wait_for_session(context), context.sample_server_work("recovering", STALLED))
         .await
     {
         Ok(answered) => answered,
-        // The standby has replayed all local WAL, so its parameters work. It waits for more WAL from its leader.
-        Err(_) if context.layout.standby_signal().exists() && context.rejects_connections().await => Ok(()),
         Err(stalled) => {
             context.postmaster.kill_all().await?;
             context.parameters.restore_proven(&stalled.to_string()).await?;
@@ -203,9 +196,9 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Waits until a session can be opened. Fails if the server exits first.
+/// Waits until a session can be opened, or until a standby has kept rejecting them. Fails if the server exits first.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
-    let began = clock::now();
+    let (began, is_standby) = (clock::now(), context.layout.standby_signal().exists());
     let mut state = context.postmaster.watch_state();
     loop {
         if context.postmaster.current_state().pid().is_none() {
@@ -223,6 +216,9 @@ async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
         context.probe_now.notify_one();
         match Session::open(&context.layout, Duration::from_secs(1)).await {
             Ok(_) => return Ok(()),
+            Err(ConnectError::Starting(_)) if is_standby && clock::now().since(began) >= WATCH_STANDBY => {
+                return Ok(());
+            }
             Err(ConnectError::Failed(error)) => return Err(error).context("opening the first session"),
             Err(_) => tokio::time::sleep(poll_interval(clock::now().since(began), POLL)).await,
         }
