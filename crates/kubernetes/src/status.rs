@@ -35,6 +35,21 @@ impl Calls {
         let api = self.api::<K>(&namespace);
         self.run(CALL, api.patch_status(&name, &params, &Patch::Apply(&body))).await
     }
+
+    /// Removes a field of the status, whichever manager owns it. Fails if `object` has changed since it was read.
+    pub async fn remove_status_field<K: Object>(
+        &self,
+        manager: FieldManager,
+        object: &K,
+        field: &str,
+    ) -> Result<K, CallError> {
+        const CALL: &str = "patch status";
+        let (namespace, name) = crate::call::namespace_and_name(CALL, object)?;
+        let body =
+            json!({"metadata": {"resourceVersion": object.meta().resource_version}, "status": {field: null}});
+        let (api, params) = (self.api::<K>(&namespace), PatchParams::apply(manager.as_str()));
+        self.run(CALL, api.patch_status(&name, &params, &Patch::Merge(&body))).await
+    }
 }
 
 #[cfg(test)]

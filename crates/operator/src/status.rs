@@ -38,6 +38,10 @@ pub async fn report_status(
 ) -> Result<(), CallError> {
     let cluster = &inputs.observed.cluster;
     let status = compute_status(inputs);
+    // No agent is left that could correct this field.
+    if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.master.is_some()) {
+        calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "master").await?;
+    }
     if differs(cluster.status.as_ref(), &status) {
         calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await?;
     }
@@ -116,7 +120,7 @@ fn phase(inputs: &StatusInputs<'_>) -> Phase {
     if inputs.is_stopped() {
         return Phase::Stopped;
     }
-    if facts.instances == 0 {
+    if inputs.is_stopping() {
         return Phase::Updating;
     }
     let Some(record) = objects.known_record() else {

@@ -42,8 +42,11 @@ pub async fn find_refusal(
         Err(error) if is_about_the_object(&error) => return Ok(Some(error.message())),
         Err(error) => return Err(error),
     }
-    // The first member that would be replaced.
-    let Some(replaced) = observed.pods.last() else { return Ok(None) };
+    // Ask for the first member that would be replaced, or for the first one that a stopped cluster would start.
+    let name = existing.metadata.name.as_deref().map(|cluster| names::pod(cluster, 0));
+    let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
+    let is_stopped = existing.spec.replicas == Some(0);
+    let Some(replaced) = observed.pods.last().or(is_stopped.then_some(&first)) else { return Ok(None) };
     find_pod_refusal(calls, &wanted, replaced).await
 }
 

@@ -89,8 +89,11 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Pl
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
     // With `block`, a leader never drops its last electable standby, so a cluster could not shrink to one member.
+    // But a ready standby must stay electable while the leader may be lost.
+    let is_ready = |pod: &String| facts.members.get(pod).is_some_and(|member| member.ready);
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
+        && (facts.writable || !scaling.leaving.iter().any(is_ready))
         && facts.leader == Some(names::pod(&facts.cluster, 0));
     let members = |replicas: u32| -> BTreeSet<String> {
         (0..replicas).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect()
@@ -241,5 +244,13 @@ pub(crate) mod tests {
         let plan = make_plan(&facts, "old", None);
         assert_eq!(plan.replicas, 3);
         assert_eq!(plan.role_pods(&facts).len(), 3);
+    }
+
+    #[test]
+    fn with_block_leaving_standbys_stay_electable_while_the_leader_does_not_write() {
+        for (writable, unelectable) in [(true, 2), (false, 0)] {
+            let facts = ClusterFacts { instances: 1, when_short: WhenShort::Block, writable, ..healthy(3) };
+            assert_eq!(make_plan(&facts, "old", None).instructions.unelectable.len(), unelectable);
+        }
     }
 }

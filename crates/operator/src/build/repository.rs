@@ -157,15 +157,14 @@ fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
     let secret =
         Some(SecretVolumeSource { secret_name, default_mode: Some(0o440), ..SecretVolumeSource::default() });
     let certificate = Volume { name: VOLUME_TLS.to_owned(), secret, ..Volume::default() };
-    let member = pod::pod(cluster);
-    let users = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
+    let member = pod::template(cluster).spec.unwrap_or_default();
     PodSpec {
         // The account provides the pull secrets. The pod gets no token of it.
         service_account_name: member.service_account_name,
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         security_context: member.security_context,
-        image_pull_secrets: users.and_then(|pod| pod.image_pull_secrets.clone()),
+        image_pull_secrets: member.image_pull_secrets,
         node_selector: member.node_selector,
         tolerations: member.tolerations,
         init_containers: Some(vec![install]),

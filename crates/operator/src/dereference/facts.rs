@@ -42,6 +42,9 @@ pub struct ClusterFacts {
     pub uninitialised: bool,
     /// Members in any electorate of the record.
     pub in_any_electorate: BTreeSet<String>,
+    /// The members and former members that have a volume, while the record is not known. Any of them may have the newest
+    /// data.
+    pub unrecorded_copies: BTreeSet<String>,
     /// Members in the electorate in force.
     pub in_current_electorate: BTreeSet<String>,
     /// Acknowledgements that the electorate in force needs.
@@ -169,6 +172,7 @@ impl ClusterFacts {
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
             uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
             in_any_electorate: electorates.iter().flat_map(names_in).collect(),
+            unrecorded_copies: if record.is_some() { BTreeSet::new() } else { claim_owners(observed) },
             in_current_electorate,
             acks: current.map(|electorate| electorate.acks).unwrap_or_default(),
             when_short: cluster.spec.durability.when_short,
@@ -247,6 +251,13 @@ fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSe
         .filter(|member| of_this_epoch && member.streaming == Some(true) && leader != Some(&member.name))
         .map(|member| member.name.clone())
         .collect()
+}
+
+/// The names of the pods that the claims were made for.
+fn claim_owners(observed: &ObservedObjects) -> BTreeSet<String> {
+    let prefix = names::data_claim("");
+    let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
+    claims.filter_map(|claim| claim.strip_prefix(&prefix)).map(str::to_owned).collect()
 }
 
 fn claim_facts(observed: &ObservedObjects, pod: &str) -> Option<ClaimFacts> {

@@ -83,13 +83,12 @@ fn ready(inputs: &StatusInputs<'_>) -> Wanted {
                     .get(&leader.name.0)
                     .is_none_or(|member| member.uid != leader.pod_uid) =>
             {
-                no(
-                    reasons::NO_MASTER,
-                    format!(
-                        "the pod of the leader {} is gone, the other members elect a new one",
-                        leader.name
-                    ),
-                )
+                let next = if has_enough_voters(inputs, snapshot.record()) {
+                    "the other members elect a new one"
+                } else {
+                    "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
+                };
+                no(reasons::NO_MASTER, format!("the pod of the leader {} is gone, {next}", leader.name))
             }
             Some(leader) => {
                 let why = problem(inputs, &leader.name.0).map(|why| format!(": {why}")).unwrap_or_default();
@@ -104,6 +103,19 @@ fn ready(inputs: &StatusInputs<'_>) -> Wanted {
             }
         },
     }
+}
+
+/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode any of them may be elected.
+fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
+    let members = &inputs.observed.facts.members;
+    if record.has_lease() {
+        return members.values().any(|member| member.ready);
+    }
+    record.electorates.iter().all(|electorate| {
+        let voters = electorate.members.iter().chain([&electorate.leader]);
+        let ready = voters.filter(|voter| members.get(&voter.name.0).is_some_and(|member| member.ready));
+        electorate.satisfied_by(&ready.cloned().collect())
+    })
 }
 
 /// Before there is data, no leader reports problems of the others, so the problems of all members are listed,
@@ -169,6 +181,14 @@ fn progressing(inputs: &StatusInputs<'_>) -> Wanted {
 }
 
 fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
+    if inputs.is_stopping() {
+        return Wanted::new(
+            types::DEGRADED,
+            false,
+            reasons::STOPPED,
+            "spec.instances is 0, so the members stop",
+        );
+    }
     let missing = inputs.observed.facts.missing_members();
     if missing.is_empty() {
         let troubled: Vec<String> = inputs

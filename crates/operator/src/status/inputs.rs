@@ -74,6 +74,10 @@ impl<'a> StatusInputs<'a> {
         }
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        self.observed.facts.instances == 0 && self.progress != Progress::Settled
+    }
+
     pub(super) fn is_stopped(&self) -> bool {
         self.observed.facts.instances == 0 && self.observed.facts.members.is_empty()
     }

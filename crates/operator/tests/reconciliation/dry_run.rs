@@ -136,3 +136,14 @@ async fn k12_a_pod_is_asked_for_too_since_admission_checks_no_stateful_set() {
     let (calls, _) = api_server_for(&["pods"], 503, "later");
     assert!(refusal(&calls, &desired).await.is_err(), "no answer is no permission");
 }
+
+#[tokio::test]
+async fn a_template_is_checked_while_the_cluster_is_stopped() {
+    let desired = desired("  resources: {requests: {memory: 2Gi}}");
+    let mut stopped = ObservedObjects { pods: Vec::new(), ..at_rest() };
+    stopped.stateful_set.as_mut().unwrap().spec.replicas = Some(0);
+    let why = "pods \"pg-0\" is forbidden: maximum memory usage per Container is 1Gi";
+    let (calls, _) = api_server_for(&["pods"], 403, why);
+    let refusal = Box::pin(find_refusal(&calls, &stopped, desired.members(false))).await.unwrap();
+    assert!(refusal.is_some_and(|refusal| refusal.contains("per Container")));
+}

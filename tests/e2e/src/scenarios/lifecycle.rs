@@ -76,6 +76,8 @@ pub(crate) async fn stop_and_start(world: &World, when_short: &str) -> Result<()
     request_instances(world, &cluster, 0).await?;
     expect_condition(world, &cluster, "Ready", "False", "spec.instances is 0").await?;
     let seen = cluster.look(world).await?;
+    let master = seen.cluster.as_ref().and_then(|cluster| cluster.status.as_ref()?.master.as_ref());
+    ensure!(master.is_none(), "the status of a stopped cluster names a primary: {seen}");
     let leader = seen.record.as_ref().and_then(|record| record.leader.as_ref());
     ensure!(leader.is_some_and(|it| it.name.0 == "pg-0" && it.stopped), "pg-0 did not stop last: {seen}");
     for instances in [1, 3] {

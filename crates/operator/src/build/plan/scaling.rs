@@ -23,9 +23,9 @@ pub struct Scaling {
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
     let Some(now) = facts.replicas.filter(|now| *now > 0) else {
-        // The members that the record relies on start in any case, and are removed in the usual way.
-        let recorded = facts.in_any_electorate.iter().chain(&facts.leader);
-        let ordinals = recorded.filter_map(|pod| names::ordinal(&facts.cluster, pod));
+        // The members that may have the newest data start in any case, and are removed in the usual way.
+        let needed = facts.in_any_electorate.iter().chain(&facts.leader).chain(&facts.unrecorded_copies);
+        let ordinals = needed.filter_map(|pod| names::ordinal(&facts.cluster, pod));
         return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));
     };
     if now <= facts.instances {
@@ -110,5 +110,12 @@ mod tests {
     fn before_there_is_data_any_member_may_be_removed() {
         let facts = ClusterFacts { instances: 1, leader: None, uninitialised: true, ..healthy(3) };
         assert_eq!(decide_scaling(&facts).replicas, 1);
+    }
+
+    #[test]
+    fn a_start_without_a_known_record_includes_every_volume() {
+        let unrecorded_copies = ["pg-0".to_owned(), "pg-2".to_owned()].into();
+        let stopped = ClusterFacts { replicas: Some(0), leader: None, unrecorded_copies, ..healthy(1) };
+        assert_eq!(decide_scaling(&stopped).replicas, 3);
     }
 }

@@ -7,10 +7,13 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{WhenShort, names};
 
 use super::{actions::Progress, scaling::Scaling};
-use crate::dereference::facts::ClusterFacts;
+use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 /// How long the leader waits for a standby to end. A pod on a lost node never ends.
 const STANDBY_ENDS: Duration = Duration::from_secs(60);
+/// How long a member may be unready before the cluster counts as broken. Both members of a switchover are unready for a
+/// moment.
+const SWITCHOVER: Duration = Duration::from_secs(60);
 
 pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let (now, first) = (facts.replicas.unwrap_or_default(), names::pod(&facts.cluster, 0));
@@ -23,9 +26,10 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     if facts.members.is_empty() {
         return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
     }
-    let is_ready = |pod: &String| facts.members.get(pod).is_some_and(|member| member.ready);
+    let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
     // A broken cluster must stop, too. Its next start then includes every member that may have the newest data.
-    let Some(leader) = facts.leader.as_ref().filter(|leader| now > 0 && is_ready(leader) && is_ready(&first))
+    let Some(leader) =
+        facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
         let left: Vec<&str> = facts.members.keys().map(String::as_str).collect();
         return step(
@@ -36,6 +40,9 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     if *leader != first {
         return step(now, format!("{leader} switches over to {first}"));
     }
+    if now > 1 && facts.members.get(&first).is_some_and(|member| !member.ready) {
+        return step(now, format!("{first} becomes the primary"));
+    }
     if facts.when_short == WhenShort::Continue && !facts.in_any_electorate.is_empty() {
         return step(now, "the standbys leave the electorate".to_owned());
     }
@@ -44,6 +51,12 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return step(1, "the standbys end".to_owned());
     }
     step(0, format!("{first} ends"))
+}
+
+/// Whether a member is ready, or runs and was ready a moment ago.
+fn is_ready_soon(member: &MemberFacts) -> bool {
+    let runs = !member.never_started && !member.terminating && member.obstacle.is_none();
+    member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < SWITCHOVER)
 }
 
 #[cfg(test)]
@@ -85,5 +98,16 @@ mod tests {
             make_plan(&ClusterFacts { instances: 1, replicas: Some(0), ..facts }, "old", None).replicas,
             3
         );
+    }
+
+    #[test]
+    fn a_slow_switchover_is_waited_for_and_a_broken_leader_is_not() {
+        for (leader, seconds, replicas) in [("pg-2", 5, 3), ("pg-0", 5, 3), ("pg-2", 60, 0)] {
+            let mut facts = ClusterFacts { instances: 0, leader: Some(leader.into()), ..healthy(3) };
+            facts.in_any_electorate.clear();
+            let member = facts.members.get_mut(leader).unwrap();
+            (member.ready, member.unready_for) = (false, Duration::from_secs(seconds));
+            assert_eq!(decide_stop(&facts).replicas, replicas, "{leader}, {seconds} s");
+        }
     }
 }
