@@ -1809,6 +1809,10 @@ spec:
                           - name
                           - size
                           type: object
+                        lastSegment:
+                          description: The last archived segment of the write-ahead log, updated with `restorableUntil`.
+                          maxLength: 24
+                          type: string
                         name:
                           description: Its name in `spec.backup.repositories`.
                           maxLength: 63

@@ -155,6 +155,19 @@ pub struct StoredBackup {
     pub request: Option<String>,
 }
 
+impl StoredBackup {
+    /// Those of these backups, oldest first, that have read damaged pages themselves. Later ones inherit the damage until
+    /// the next full backup, whichever member they read.
+    pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
+        let mut follows_damage = false;
+        backups.iter().filter(move |backup| {
+            let inherits =
+                std::mem::replace(&mut follows_damage, backup.damaged) && backup.kind != BackupType::Full;
+            backup.damaged && !inherits
+        })
+    }
+}
+
 /// A backup that is being made.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

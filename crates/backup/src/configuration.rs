@@ -146,6 +146,8 @@ pub(crate) fn render(
     out.line("log-level-console", "off", "the log")?;
     out.line("log-level-stderr", "warn", "the log")?;
     out.line("log-timestamp", "n", "the log")?;
+    // WAL is compressed while clients write, so the fastest level is used.
+    out.0.push_str("[global:archive-push]\ncompress-level=1\n");
     let _ = writeln!(out.0, "[{STANZA}]");
     for pg in ["pg1"].into_iter().chain(server.standby.as_ref().and(Some("pg2"))) {
         out.line(&format!("{pg}-path"), &path_of(&server.data), "the data directory")?;

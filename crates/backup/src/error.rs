@@ -48,6 +48,16 @@ pub enum Error {
         /// The name.
         file: String,
     },
+    /// A backup was made on a timeline that another one has left before, as in a forced promotion.
+    #[error(
+        "the backup {backup} is not in the history of timeline {timeline}; choose another backup or timeline"
+    )]
+    OtherHistory {
+        /// Its name.
+        backup: String,
+        /// The timeline that the restore was to follow.
+        timeline: u32,
+    },
     /// It failed.
     #[error("pgbackrest {command} failed{}{}", after(said), advice(*code, said))]
     Failed {
@@ -101,6 +111,8 @@ fn advice(code: Option<i32>, said: &str) -> &'static str {
         || says(&["unable to connect", "unable to get address", "timeout connecting"])
     {
         "; check endpoint, and whether pods of the cluster reach it"
+    } else if says(&["zst error", "does not match expected checksum"]) {
+        "; a file in the repository is damaged, so name an earlier backup in bootstrap.restore.backup, or use another repository"
     } else if code == Some(95) || says(&[UNDECRYPTABLE]) {
         "; the repository was encrypted with another key than the one in encryptionSecret, so put that key there"
     } else if matches!(code, Some(44 | 51)) || says(&["do not match the database"]) {

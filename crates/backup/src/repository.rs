@@ -29,6 +29,8 @@ const INFO: &str = "info";
 const KEPT_LINES: usize = 200;
 /// pgBackRest's code for a file that exists with other content.
 const DUPLICATE: i32 = 45;
+/// pgBackRest's code for a backup from which a timeline cannot be reached.
+const OTHER_HISTORY: i32 = 58;
 /// The exit code of `archive-get` for a file that was not archived.
 const NOT_FOUND: i32 = 1;
 
@@ -155,14 +157,25 @@ impl PgBackRest {
     }
 
     /// Copies the backup of this name into this empty directory. The server that is started there next recovers with
-    /// [`Self::restore_command`].
+    /// [`Self::restore_command`] along `timeline`.
     ///
     /// # Errors
-    /// There is no such backup, or the directory is not empty.
-    pub async fn restore(&self, backup: &str, to: &Path) -> Result<(), Error> {
+    /// [`Error::OtherHistory`], before anything is copied, when that timeline does not lead through the backup. There is
+    /// no such backup, or the directory is not empty.
+    pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
         // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway (B8).
-        let options = [data_option(to), format!("--set={backup}").into(), "--no-checksum-page-error".into()];
-        self.run("restore", &options, LONG).await.map(drop)
+        let options = [
+            data_option(to),
+            format!("--set={backup}").into(),
+            format!("--target-timeline={timeline}").into(),
+            "--no-checksum-page-error".into(),
+        ];
+        match self.run("restore", &options, LONG).await {
+            Err(Error::Failed { code: Some(OTHER_HISTORY), .. }) => {
+                Err(Error::OtherHistory { backup: backup.to_owned(), timeline })
+            }
+            other => other.map(drop),
+        }
     }
 
     /// Copies a file of the archive into the `pg_wal` of a restored directory. Returns false if the archive lacks it.
@@ -191,6 +204,12 @@ impl PgBackRest {
             quoted(&self.installation.program()),
             quoted(&self.configuration)
         )
+    }
+
+    /// A `restore_command` that ends the recovery with an error when the repository fails. With the ordinary one,
+    /// PostgreSQL takes any failure for the end of the archive.
+    pub fn strict_restore_command(&self) -> String {
+        format!("({}); code=$?; [ $code -le {NOT_FOUND} ] || code=126; exit $code", self.restore_command())
     }
 
     /// The names at the top of the repository's path: one for each cluster, if that is the path above those of clusters.

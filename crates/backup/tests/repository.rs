@@ -244,8 +244,21 @@ async fn what_was_archived_and_backed_up_is_restored() {
     std::fs::create_dir(&target).unwrap();
     std::fs::set_permissions(&target, PermissionsExt::from_mode(0o700)).unwrap();
     let copy = world.configure("two", &world.repository(SECRETS[0]));
-    copy.restore(&info.last_backup().unwrap().label, &target).await.unwrap();
-    let restore = copy.restore_command();
+    copy.restore(&info.last_backup().unwrap().label, 1, &target).await.unwrap();
+    let exit_code = |repository: &PgBackRest| {
+        let command =
+            repository.strict_restore_command().replace("%f", "00000009.history").replace("%p", "file");
+        std::process::Command::new("sh")
+            .args(["-c", &command])
+            .current_dir(&target)
+            .output()
+            .unwrap()
+            .status
+            .code()
+    };
+    assert_eq!(exit_code(&copy), Some(1), "a file that was never archived ends the archive");
+    assert_eq!(exit_code(&world.configure("two", &world.repository("another key"))), Some(126));
+    let restore = world.configure("two", &world.repository(SECRETS[0])).strict_restore_command();
     let running = world.serve("two", &[("restore_command", &restore), ("recovery_target_timeline", "1")]);
     let begun = Instant::now();
     while world.query("SELECT pg_is_in_recovery()") == "t" {
@@ -254,6 +267,20 @@ async fn what_was_archived_and_backed_up_is_restored() {
     assert_eq!(world.query("SELECT string_agg(a::text, ',' ORDER BY a) FROM t"), "1,2,3");
     running.stop();
     assert_eq!(repository.list().await.unwrap(), ["archive", "backup"]);
+    damage_is_noticed(&world, &info.backup[0].label).await;
+}
+
+/// A backup with a changed byte in the store is never restored as if it were intact.
+async fn damage_is_noticed(world: &World, full: &str) {
+    let bundle = world.path("s3/backups/here/uid/backup/postgres").join(full).join("bundle/1");
+    let mut bytes = std::fs::read(&bundle).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 0xff;
+    std::fs::write(bundle, bytes).unwrap();
+    let (target, repository) = (world.path("three"), world.configure("three", &world.repository(SECRETS[0])));
+    std::fs::create_dir(&target).unwrap();
+    let message = repository.restore(full, 1, &target).await.unwrap_err().to_string();
+    assert!(message.contains("is damaged"), "{message}");
 }
 
 fn kinds(info: &backup::Info) -> Vec<Kind> {

@@ -157,7 +157,8 @@ impl Session {
                  -c default_transaction_read_only=off -c standard_conforming_strings=on -c lock_timeout={} \
                  -c row_security=off -c client_min_messages=error -c log_statement=none \
                  -c log_min_duration_statement=-1 -c log_min_error_statement=panic \
-                 -c pg_stat_statements.track=none",
+                 -c pg_stat_statements.track=none -c role=none -c local_preload_libraries= \
+                 -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0",
                 options.statement_timeout.as_millis(),
                 options.synchronous_commit,
                 options.lock_timeout.as_millis(),

@@ -10,10 +10,11 @@
 //! Each repository has tasks of its own, so that one that is unreachable holds back no WAL from the others.
 
 mod backups;
-mod due;
+mod final_push;
 #[cfg(test)]
 mod fixtures;
 mod gaps;
+mod next_backup;
 mod report;
 mod repository;
 mod requests;
@@ -29,6 +30,7 @@ use super::archive_state::destination::Destination;
 use super::archive_state::duty::Duty;
 use super::cluster_config::ClusterConfig;
 use super::context::Context;
+pub(super) use final_push::FinalPush;
 pub(super) use gaps::is_abandoned;
 pub(super) use repository::open;
 

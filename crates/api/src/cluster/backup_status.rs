@@ -50,6 +50,10 @@ pub struct RepositoryStatus {
     /// restore after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Time>,
+    /// The last archived segment of the write-ahead log, updated with `restorableUntil`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 24))]
+    pub last_segment: Option<String>,
     /// The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]

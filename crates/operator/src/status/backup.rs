@@ -34,9 +34,7 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
         unhealthy(reasons::BACKUP_FAILS, problems)
     } else if let Some(gaps) = gaps.clone() {
         unhealthy(reasons::WAL_MISSING, gaps)
-    } else if let Some(damage) =
-        collect(&|it| it.backups.as_ref()?.last().filter(|last| last.damaged).map(explain_damage))
-    {
+    } else if let Some(damage) = collect(&|it| explain_damage(it.backups.as_ref()?)) {
         unhealthy(reasons::BACKUP_DAMAGED, damage)
     } else if let Some(unread) = collect(&|it| it.backups.is_none().then(|| UNREAD.to_owned())) {
         Wanted::unknown(types::BACKUP_HEALTHY, reasons::UNKNOWN, unread)
@@ -60,12 +58,14 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
 const UNREAD: &str =
     "the leader has not read it yet (if spec.backup is new, every member is replaced once before that)";
 
-fn explain_damage(backup: &StoredBackup) -> String {
-    let advice = match &backup.standby {
+/// `None` if the last backup is intact.
+fn explain_damage(backups: &[StoredBackup]) -> Option<String> {
+    backups.last().filter(|last| last.damaged)?;
+    let advice = match &StoredBackup::sources_of_damage(backups).last()?.standby {
         Some(standby) => format!("check the disk of {standby}, replace that member"),
         None => "check the leader's disk, switch over to an intact member".to_owned(),
     };
-    format!("the last backup found pages with wrong checksums: {advice}, and make a full backup")
+    Some(format!("the last backup has pages with wrong checksums: {advice}, and make a full backup"))
 }
 
 fn explain_gap(gap: &ArchiveGap) -> String {
@@ -125,5 +125,10 @@ mod tests {
             assert!(conditions.iter().all(|it| it.message.starts_with("repository far: ")), "{conditions:?}");
         }
         assert_eq!(conditions_with(&json!({}))[0].reason, reasons::BACKED_UP);
+
+        let mut chain = [damaged.clone(), damaged];
+        (chain[0]["standby"], chain[1]["type"]) = (json!("pg-2"), json!("incremental"));
+        let message = &conditions_with(&json!({"backups": chain}))[0].message;
+        assert!(message.contains("the disk of pg-2"), "the later backup has only inherited it: {message}");
     }
 }

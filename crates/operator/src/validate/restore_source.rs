@@ -34,7 +34,9 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Ref
         ));
     }
     let status = source.status.clone().unwrap_or_default();
-    restore.cluster_uid.get_or_insert(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
+    if restore.cluster_uid.is_none() {
+        restore.cluster_uid = Some(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
+    }
     // No repository of the user can have a slash in its name.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });

@@ -100,6 +100,10 @@ each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, asyn
         "CREATE TABLE public.t (x int PRIMARY KEY); INSERT INTO public.t SELECT generate_series(1, 1000)";
     session.batch("fill", fill).await.unwrap();
     assert!(list_databases(&session).await.unwrap().contains(&"postgres".to_owned()));
+    // The owner of a database can set these for every session in it.
+    let settings = "CREATE ROLE owner; ALTER DATABASE postgres SET role = owner;
+        ALTER DATABASE postgres SET idle_in_transaction_session_timeout = 1";
+    session.batch("change the database's settings", settings).await.unwrap();
     let check = async || Amcheck::open(&one.layout, "postgres").await.unwrap().run().await;
     check().await.unwrap();
     let installed = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";

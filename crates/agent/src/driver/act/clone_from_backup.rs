@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use backup::{Backup, PgBackRest};
-use ha::{Lsn, Position, Record, Timeline, Upstream};
+use ha::{Lsn, Record, Timeline, Upstream};
 use postgres::command::controldata;
 use postgres::durable;
+use postgres::stall::{Sample, run_unless_stalled};
 use postgres::timeline_history::{self, History};
 use postgres::wal::SegmentSize;
 
@@ -19,6 +20,8 @@ use crate::driver::context::Context;
 
 /// The disk may still be busy with the copy when its control file is read.
 const CONTROL: Duration = Duration::from_secs(600);
+/// How long a copy may write nothing.
+const STALLED: Duration = Duration::from_secs(600);
 /// A repository that does not answer must not delay the clone of the leader for long.
 const ANSWER: Duration = Duration::from_secs(10);
 /// Replaying a byte of WAL is assumed to take as long as copying so many bytes of the database.
@@ -79,11 +82,13 @@ fn free_bytes(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
-/// Copies a backup beside the place of the data directory.
+/// Copies a backup beside the place of the data directory, for as long as the volume fills. Reports that as `what`.
 pub(super) async fn restore_files(
     context: &Context,
     repository: &PgBackRest,
     backup: &str,
+    timeline: u32,
+    what: &'static str,
 ) -> anyhow::Result<()> {
     let fresh = context.layout.unfinished_data();
     let emptied = tokio::task::spawn_blocking(move || {
@@ -91,7 +96,14 @@ pub(super) async fn restore_files(
         std::fs::DirBuilder::new().mode(0o700).create(&fresh)?;
         anyhow::Ok(fresh)
     });
-    Ok(repository.restore(backup, &emptied.await??).await?)
+    let (fresh, before) = (emptied.await??, free_bytes(context)?);
+    let sample = || {
+        let free = free_bytes(context).ok();
+        context.act_progress.note(what, free.map_or(0, |free| before.saturating_sub(free)), None);
+        Sample { position: free, patience: STALLED }
+    };
+    let copied = run_unless_stalled(repository.restore(backup, timeline, &fresh), sample).await;
+    Ok(copied.context("the backup is not copied")??)
 }
 
 impl Source {
@@ -111,12 +123,17 @@ impl Source {
 
     /// Fails unless the leader still has the WAL that follows the copy.
     async fn fetch(&self, context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
-        context.act_progress.note("cloning from a backup", 0, None);
-        restore_files(context, &self.repository, &self.backup.label).await?;
+        restore_files(
+            context,
+            &self.repository,
+            &self.backup.label,
+            record.timeline.0,
+            "cloning from a backup",
+        )
+        .await?;
         let data = context.layout.unfinished_data();
         let size = controldata::read(&context.binaries()?, &data, CONTROL).await?.segment;
-        let lsn = written_by(context, from).context("the leader does not answer")?;
-        let end = self.fetch_wal(context, Position { timeline: record.timeline, lsn }, size).await?;
+        let end = self.fetch_wal(context, from, record.timeline, size).await?;
         let begins = context.channel.heard().get(&from.member.name).and_then(|it| it.announcement.wal_begins);
         // The last record may be incomplete, so the standby may need the last segment again.
         let needs = Lsn(end.0.saturating_sub(size.bytes()));
@@ -133,9 +150,17 @@ impl Source {
         Ok(())
     }
 
-    /// Fetches the WAL from the beginning of the backup up to `leader` or the end of the archive. Returns where it ends.
-    async fn fetch_wal(&self, context: &Context, leader: Position, size: SegmentSize) -> anyhow::Result<Lsn> {
-        let (data, timeline) = (context.layout.unfinished_data(), leader.timeline);
+    /// Fetches the WAL from the beginning of the backup up to the leader's position or the end of the archive. Returns
+    /// where it ends.
+    async fn fetch_wal(
+        &self,
+        context: &Context,
+        leader: &Upstream,
+        timeline: Timeline,
+        size: SegmentSize,
+    ) -> anyhow::Result<Lsn> {
+        let data = context.layout.unfinished_data();
+        let mut written = written_by(context, leader).context("the leader does not answer")?;
         let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
         let (first_timeline, first) = first.context("the backup names no WAL")?;
         // PostgreSQL finds the newest timeline only if no history file before it is missing (B2).
@@ -154,7 +179,9 @@ impl Source {
             // The segment in which a timeline begins has a copy of what came before in it.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            if end > leader.lsn || !self.repository.fetch(&file, &data).await? {
+            // The leader goes on writing, and may remove the WAL at which it was when this began.
+            written = written_by(context, leader).unwrap_or(written);
+            if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);
             }
             end.0 += size.bytes();

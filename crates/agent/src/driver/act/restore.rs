@@ -44,12 +44,8 @@ pub(super) async fn restore(
     let_another_finish(context).await?;
     let source = source(context, wanted, restore).await?;
     await_archive(restore).await;
-    let info = source.info().await?;
-    let plan = Plan::new(&info, restore, Timestamp::now())?;
-    tracing::info!(backup = plan.backup, timeline = plan.timeline, "restoring");
-
+    let plan = Box::pin(copy_backup(context, &source, restore)).await?;
     let (fresh, target) = (context.layout.unfinished_data(), context.layout.data());
-    restore_files(context, &source, &plan.backup).await?;
     tokio::task::spawn_blocking(move || durable::rename(&fresh, &target)).await??;
 
     match recovery::recover(context, binaries, &source, &plan, !restore.skip_verification).await {
@@ -62,6 +58,23 @@ pub(super) async fn restore(
             context.postmaster.kill_all().await?;
             context.server_facts.reset();
             Err(error)
+        }
+    }
+}
+
+/// Copies the best backup through which the target's timeline leads (B7). Only pgBackRest knows the history of that
+/// timeline at this point, so the backups are tried in turn.
+async fn copy_backup(context: &Context, source: &PgBackRest, restore: &Restore) -> anyhow::Result<Plan> {
+    let mut info = source.info().await?;
+    loop {
+        let plan = Plan::new(&info, restore, Timestamp::now())?;
+        tracing::info!(backup = plan.backup, timeline = plan.timeline, "restoring");
+        let copied = restore_files(context, source, &plan.backup, plan.timeline, "restoring").await;
+        let Err(error) = copied else { return Ok(plan) };
+        info.backup.retain(|backup| backup.label != plan.backup);
+        let is_elsewhere = matches!(error.downcast_ref(), Some(backup::Error::OtherHistory { .. }));
+        if !is_elsewhere || restore.backup.is_some() || info.backup.is_empty() {
+            return Err(error);
         }
     }
 }

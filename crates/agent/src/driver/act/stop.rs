@@ -19,6 +19,7 @@ use postgres::stall::{poll_interval, run_unless_stalled};
 use postgres::{Session, archiver};
 
 use crate::clock;
+use crate::driver::archiving::FinalPush;
 use crate::driver::context::Context;
 use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
@@ -81,7 +82,7 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
             None
         }
     };
-    let asked = clock::now();
+    let (asked, final_push) = (clock::now(), FinalPush::plan(context));
     // The standbys seal as soon as their streams end, which may be before the last process here has ended. The probe
     // must report the stop by then. If this leader seemed to serve, it would take the seals for a suspicion and raise
     // its epoch, and the switchover would begin anew.
@@ -98,6 +99,9 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
     let (prepared_millis, stop_millis) = (millis(asked, began), millis(clock::now(), asked));
     tracing::info!(how, prepared_millis, stop_millis, "stopped");
+    if let Some(push) = final_push {
+        Box::pin(push.run(context)).await;
+    }
     Ok(())
 }
 

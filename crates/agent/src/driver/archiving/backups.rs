@@ -11,7 +11,7 @@ use ha::{MemberName, Timeline};
 use jiff::Timestamp;
 use postgres::timeline_history::History;
 
-use super::due::{self, Due, REQUEST};
+use super::next_backup::{self, Due, REQUEST};
 use super::standby::{self, STANDBY};
 use super::{gaps, report, repository};
 use crate::driver::archive_state::destination::{Destination, PROBLEM};
@@ -99,7 +99,7 @@ async fn take_step(
     let mut schedules = backup.schedules(&settings.cluster.identity);
     schedules.retain(|schedule| schedule.repository.as_ref().is_none_or(|name| name == destination.name()));
     let (requests, now) = (open_requests(context, destination, &info), Timestamp::now());
-    if let Some(due) = due::due(&info, has_gap || is_abandoned, &schedules, &requests, now)
+    if let Some(due) = next_backup::find_due(&info, has_gap || is_abandoned, &schedules, &requests, now)
         && destination.is_connected()
     {
         let _turn = context.archiving.backup_turn.lock().await;
@@ -108,7 +108,7 @@ async fn take_step(
     }
     expired?;
     let until_next =
-        due::next(&schedules, now).and_then(|next| Duration::try_from(next.duration_since(now)).ok());
+        next_backup::next(&schedules, now).and_then(|next| Duration::try_from(next.duration_since(now)).ok());
     Ok(until_next.map_or(AT_REST, |until| until.min(AT_REST)))
 }
 
@@ -119,7 +119,7 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     let failed = &mut destination.state().status.failed;
     failed.retain(|failed| requests.iter().any(|request| request.uid == failed.request));
     requests.retain(|request| failed.iter().all(|failed| failed.request != request.uid));
-    due::open_requests(info, requests)
+    next_backup::open_requests(info, requests)
 }
 
 /// A complete backup counts as running until the next step lists it, so that its request is never pending again.

@@ -6,7 +6,7 @@ use backup::{Backup, Info, Kind};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::due::{Due, request_of};
+use super::next_backup::{Due, request_of};
 use super::standby::STANDBY;
 
 /// Brings the status up to date with what the repository has, between two backups.

@@ -59,7 +59,8 @@ async fn serve(context: &Context) -> anyhow::Result<()> {
 /// standby in whose files an earlier backup has found damage is left out.
 pub(super) fn choose(context: &Context, earlier: &[StoredBackup]) -> Option<MemberName> {
     let mut streaming = context.channel.heard().into_iter().filter(|(name, peer)| {
-        let is_damaged = earlier.iter().any(|it| it.damaged && it.standby.as_ref() == Some(&name.0));
+        let is_damaged =
+            StoredBackup::sources_of_damage(earlier).any(|it| it.standby.as_ref() == Some(&name.0));
         let said = &peer.announcement;
         let follows = said.condition == Condition::Standby && said.streams_from == Some(context.member());
         follows && !is_damaged && !said.terminating && clock::now().since(peer.heard_at) < SILENT

@@ -39,8 +39,7 @@ struct Pusher<'a> {
 
 /// Never returns. After each failure it reads the Secrets again, so that a correction needs no restart.
 pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destination>, timeline: Timeline) {
-    let mut pusher =
-        Pusher { context: &context, destination: &destination, timeline, pause: FIRST_PAUSE, reported: None };
+    let mut pusher = Pusher::new(&context, &destination, timeline);
     loop {
         let Err(error) = pusher.connect_and_push().await else { continue };
         let problem = format!("{error:#}");
@@ -53,27 +52,27 @@ pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destina
     }
 }
 
-impl Pusher<'_> {
+/// Pushes the files that wait now, once.
+pub(super) async fn push_once(
+    context: &Context,
+    destination: &Destination,
+    timeline: Timeline,
+) -> anyhow::Result<()> {
+    let repository = repository::open_own(context, destination, "archive", None).await?;
+    Pusher::new(context, destination, timeline).push_waiting(&repository, context.segment_size().await?).await
+}
+
+impl<'a> Pusher<'a> {
+    fn new(context: &'a Context, destination: &'a Destination, timeline: Timeline) -> Self {
+        Self { context, destination, timeline, pause: FIRST_PAUSE, reported: None }
+    }
+
     /// Returns without an error when a backup has failed and the repository should be checked again.
     async fn connect_and_push(&mut self) -> anyhow::Result<()> {
         let size = self.context.segment_size().await?;
         let repository = self.connect().await?;
         loop {
-            let layout = self.context.layout.clone();
-            let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
-            let files: Vec<String> = {
-                let settled = &mut self.destination.state().settled;
-                settled.retain(|file| waiting.contains(file));
-                waiting.difference(settled).cloned().collect()
-            };
-            for file in files {
-                if self.is_needed(&file, size).await? {
-                    self.push_file(&repository, &file, size).await?;
-                    self.report_success();
-                }
-                self.destination.state().settled.insert(file);
-                self.context.archiving.destinations.send_modify(|_| {});
-            }
+            self.push_waiting(&repository, size).await?;
             self.report_success();
             tokio::select! {
                 () = self.destination.wal_ready.notified() => {}
@@ -81,6 +80,25 @@ impl Pusher<'_> {
                 () = self.destination.backup_failed.notified() => return Ok(()),
             }
         }
+    }
+
+    async fn push_waiting(&mut self, repository: &PgBackRest, size: SegmentSize) -> anyhow::Result<()> {
+        let layout = self.context.layout.clone();
+        let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
+        let files: Vec<String> = {
+            let settled = &mut self.destination.state().settled;
+            settled.retain(|file| waiting.contains(file));
+            waiting.difference(settled).cloned().collect()
+        };
+        for file in files {
+            if self.is_needed(&file, size).await? {
+                self.push_file(repository, &file, size).await?;
+                self.report_success();
+            }
+            self.destination.state().settled.insert(file);
+            self.context.archiving.destinations.send_modify(|_| {});
+        }
+        Ok(())
     }
 
     /// Prepares the repository, and finds out where its archive ends.
@@ -147,6 +165,7 @@ impl Pusher<'_> {
         let is_due = self.reported.is_none_or(|reported| reported.elapsed() >= REPORT);
         if is_due && until > state.status.restorable_until {
             state.status.restorable_until = until;
+            state.status.last_segment = state.last_segment.clone();
             self.reported = Some(Instant::now());
         }
     }

@@ -6,7 +6,10 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
-use super::{archive_all, backed_up, backup, expect_rows, restore, sql, start_cluster};
+use super::{
+    archive_all, backed_up, backup, begin_restore, expect_condition, expect_rows, request_backup, restore,
+    sql, start_cluster, store,
+};
 use crate::cluster::{Cluster, FORM, HEAL};
 use crate::steps::sql_on;
 use crate::wait;
@@ -29,7 +32,8 @@ pub(crate) async fn continue_archive(world: &World) -> Result<()> {
     // The leader alone writes and archives a row, and is then lost with its volume.
     create(1).await?.whole(world, 1, HEAL).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
-    archive_all(world, &cluster).await?;
+    let abandoned = request_backup(world, &cluster, "abandoned").await?;
+    let timeline = cluster.look(world).await?.record.context("there is no record")?.timeline;
     archive_all(world, &cluster).await?;
     cluster.delete_and_wait(world).await?;
     let claims = world.api::<PersistentVolumeClaim>(&cluster.namespace);
@@ -46,5 +50,12 @@ pub(crate) async fn continue_archive(world: &World) -> Result<()> {
     archive_all(world, &cluster).await?;
     backed_up(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
+
+    // The newest backup is on a later timeline than the abandoned history, so an earlier one must be chosen.
+    expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
+        .await?;
+    let named =
+        begin_restore(world, &cluster, "named", store::s3(), &json!({"backup": abandoned.name})).await?;
+    expect_condition(world, &named, "Ready", "False", "is not in the history of timeline").await?;
     world.remove_namespace(&cluster.namespace).await
 }

@@ -32,16 +32,22 @@ pub(crate) struct Arguments {
     /// Full backups of each side.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     reps: u32,
-    /// Runs of pgbench on each side, of five seconds each.
+    /// Runs of pgbench on each side.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
+    /// How long each of these runs is. It should fill several segments.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
+    seconds: u32,
 }
 
 pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> {
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
-        let spec = json!({"instances": 1, "storage": {"size": "50Gi"}, "backup": backup});
+        // Autovacuum and checkpoints of one side would slow the other side down in its turn.
+        let postgres = json!({"parameters": {"autovacuum": "off", "checkpoint_timeout": "1h"}});
+        let spec =
+            json!({"instances": 1, "storage": {"size": "50Gi"}, "postgres": postgres, "backup": backup});
         let change = json!({"metadata": {"name": name}, "spec": spec});
         let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
         cluster.whole(world, 1, FORM).await?;
@@ -55,9 +61,10 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     for cluster in [&archived, &plain] {
         sql(world, cluster, "CHECKPOINT").await?;
     }
-    let commits =
-        compare(arguments.turns, async |ours| pgbench(world, if ours { &archived } else { &plain }).await)
-            .await?;
+    let commits = compare(arguments.turns, async |ours| {
+        pgbench(world, if ours { &archived } else { &plain }, arguments.seconds).await
+    })
+    .await?;
     plain.delete(world).await?;
 
     sql(world, &archived, "CREATE TABLE data (a text)").await?;
@@ -110,8 +117,9 @@ async fn compare(pairs: u32, rate: impl AsyncFn(bool) -> Result<f64>) -> Result<
     ))
 }
 
-async fn pgbench(world: &World, cluster: &Cluster) -> Result<f64> {
-    let command = ["pgbench", "--username=postgres", "--no-vacuum", "--client=8", "--time=5", "app"];
+async fn pgbench(world: &World, cluster: &Cluster, seconds: u32) -> Result<f64> {
+    let time = format!("--time={seconds}");
+    let command = ["pgbench", "--username=postgres", "--no-vacuum", "--client=8", &time, "app"];
     let report = run_in_member(world, cluster, &command).await?;
     let rate = report.split_once("tps = ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     rate.with_context(|| format!("pgbench reports no rate: {report}"))

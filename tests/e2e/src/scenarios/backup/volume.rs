@@ -1,10 +1,10 @@
-//! Backups on a volume: made, expired, restored into another cluster, and kept when their cluster is deleted.
+//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when their cluster is deleted.
 
 use anyhow::Result;
 use api::conditions::types;
 use serde_json::json;
 
-use super::{BACKUP, archive_all, backed_up, expect_condition, expect_rows, request_backup, sql};
+use super::{BACKUP, backed_up, expect_condition, expect_rows, request_backup, sql};
 use crate::cluster::{Cluster, FORM, merge};
 use crate::wait;
 use crate::world::World;
@@ -25,7 +25,9 @@ pub(crate) async fn use_volume(world: &World) -> Result<()> {
     })
     .await?;
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
-    archive_all(world, &original).await?;
+    // The row is not archived yet, so the stop must do that.
+    original.patch(world, &json!({"spec": {"instances": 0}})).await?;
+    expect_condition(world, &original, types::READY, "False", "no member runs").await?;
 
     let from = |source| json!({"metadata": {"name": "copy"}, "spec": {"instances": 1, "bootstrap": {"restore": {"cluster": source}}}});
     let copy = create(from("gp")).await?;

@@ -64,6 +64,11 @@ impl Plan {
         self.target.time.is_some() || self.target.lsn.is_some()
     }
 
+    /// Whether [`Self::check_end`] can tell the end of the archive from a file that could not be fetched.
+    pub(super) fn knows_last_segment(&self) -> bool {
+        self.last_segment.is_some()
+    }
+
     /// Refuses a database that ends too early. `end`: where the recovery ended. `found`: at the target, which PostgreSQL found.
     pub(super) fn check_end(&self, end: Lsn, found: bool, size: SegmentSize) -> anyhow::Result<()> {
         if found && self.has_target() {

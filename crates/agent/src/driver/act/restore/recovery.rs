@@ -53,7 +53,8 @@ pub(super) async fn recover(
     context.server_facts.update(|facts| facts.names = Names::Alone);
     start::write_configuration(context, Some(&control), &Names::Alone, GateState::Closed).await?;
 
-    let archive = source.restore_command();
+    let archive =
+        if plan.knows_last_segment() { source.restore_command() } else { source.strict_restore_command() };
     let mut found = true;
     let last_commit = match replay(context, binaries, &archive, &plan.parameters()).await {
         Err(_) if plan.may_end_with_the_archive() && is_target_missing(context) => {

@@ -22,7 +22,7 @@ pub(super) struct Due {
 
 /// The backup that is due now: the first one, one after a gap in the archive, or a scheduled or requested one. If
 /// several are due, the largest kind covers the others. `requests` are those without a backup yet.
-pub(super) fn due(
+pub(super) fn find_due(
     info: &Info,
     has_gap: bool,
     schedules: &[Schedule],
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_backup_is_due_when_there_is_none_and_after_a_gap() {
-        let due = |info: &Info, gap| due(info, gap, &[], &[], at("24T12:00")).map(|due| due.kind);
+        let due = |info: &Info, gap| find_due(info, gap, &[], &[], at("24T12:00")).map(|due| due.kind);
         assert_eq!(due(&Info::default(), true), Some(Kind::Full));
         let info = made(&[(Kind::Full, "01T00:00")]);
         assert_eq!((due(&info, true), due(&info, false)), (Some(Kind::Incremental), None));
@@ -111,7 +111,8 @@ mod tests {
         let mut info = made(&[(Kind::Full, "01T00:00")]);
         let next = |info: &Info, schedules: &[Schedule]| {
             let open = open_requests(info, requests.clone());
-            due(info, false, schedules, &open, at("24T12:00")).map(|due| (due.kind, due.request.unwrap()))
+            find_due(info, false, schedules, &open, at("24T12:00"))
+                .map(|due| (due.kind, due.request.unwrap()))
         };
         let first = next(&info, &[]);
         assert_eq!(first, Some((Kind::Full, "a".to_owned())), "the larger one stands in for the smaller one");
@@ -128,7 +129,7 @@ mod tests {
     fn what_the_repository_has_is_not_made_again_and_what_was_missed_is_made_once() {
         let schedules = schedules(&[("0 1 * * 0", BackupType::Full), ("0 1 * * *", BackupType::Incremental)]);
         let due = |made_before: &[(Kind, &str)], now| {
-            due(&made(made_before), false, &schedules, &[], at(now)).map(|due| due.kind)
+            find_due(&made(made_before), false, &schedules, &[], at(now)).map(|due| due.kind)
         };
         let sunday = (Kind::Full, "20T01:00");
         assert_eq!(due(&[sunday], "20T23:59"), None, "the full one is also the one of its day");
