@@ -200,13 +200,12 @@ impl Driver {
         let found = self.context.findings.borrow().clone();
         self.status.set_findings(&found);
         self.status.set_progress(self.context.act_progress.text());
-        let (readiness, postmaster) = (self.status.readiness(), &self.context.postmaster);
-        let is_over = readiness.is_ready() || self.act_slot.busy_with().is_some();
-        self.crash_loop.observe(postmaster.current_state(), is_over, || postmaster.start_errors());
+        let readiness = self.status.readiness();
+        self.watch_for_crash_loop(readiness.is_ready(), now);
         let seen = member_problem::Symptoms {
             readiness: &readiness,
             decision: &decision,
-            failing: self.act_slot.repeated_failure(now).or(self.crash_loop.failure()),
+            failing: self.act_slot.repeated_failure(now).or(self.crash_loop.failure(now)),
             volume: found.volume.as_deref(),
         };
         let problem = self.problem.observe(seen, now);
@@ -279,6 +278,27 @@ impl Driver {
             // PostgreSQL was started after the last probe.
             Postgres::Stopped(_) if self.act_slot.is_starting_postgres() || !gone => Postgres::Starting,
             seen => seen,
+        }
+    }
+
+    /// Counts the exits of PostgreSQL. New parameters may be the cause of a crash loop, so the last good ones are restored.
+    fn watch_for_crash_loop(&mut self, is_ready: bool, now: Instant) {
+        if is_ready || self.act_slot.busy_with().is_some() {
+            self.crash_loop.forget_exits();
+        }
+        let postmaster = &self.context.postmaster;
+        if let Some(why) =
+            self.crash_loop.observe(postmaster.current_state(), now, || postmaster.start_errors())
+        {
+            let context = Arc::clone(&self.context);
+            tokio::spawn(async move {
+                if let Err(error) = context.parameters.restore_proven(&why).await {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "the last good parameters could not be restored"
+                    );
+                }
+            });
         }
     }
 

@@ -48,7 +48,7 @@ pub enum Error {
         /// The name.
         file: String,
     },
-    /// A backup was made on a timeline that another one has left before, as in a forced promotion.
+    /// The backup is not in the target timeline's history, for example after a forced promotion.
     #[error(
         "the backup {backup} is not in the history of timeline {timeline}; choose another backup or timeline"
     )]

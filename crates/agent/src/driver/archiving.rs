@@ -4,8 +4,8 @@
 //! may become the leader before the last one has archived everything (B3). Only the leader pushes, for as long as it leads this
 //! epoch. It tells the others how far the archive reaches, and only then do they let go of their copies.
 //!
-//! Must never keep a server from starting, stopping, being promoted or writing: no act of the protocol waits for anything here,
-//! and what cannot be archived may take only a share of the volume (B5).
+//! Must never keep a server from starting, stopping, being promoted or writing: only the stop of the last member waits for the
+//! archive, briefly, and what cannot be archived may take only a share of the volume (B5).
 //!
 //! Each repository has tasks of its own, so that one that is unreachable holds back no WAL from the others.
 

@@ -3,11 +3,17 @@
 //! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. No act fails then, so
 //! the member would seem to recover for ever.
 
+use std::time::Duration;
+
+use ha::Instant;
+
 use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 /// The number of exits from which they are reported.
 const REPORTED_AFTER: u32 = 3;
+/// The report ends this long after the last exit, because the cause may be corrected and a long replay under way.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
 pub(crate) struct CrashLoop {
@@ -15,32 +21,43 @@ pub(crate) struct CrashLoop {
     /// Whether a postmaster has run since the last exit that was counted.
     has_run: bool,
     error: String,
+    exited_at: Instant,
 }
 
 impl CrashLoop {
-    /// Call this on every turn. `is_over`: the member is ready, or its data is being replaced. `errors` returns what the
-    /// last postmaster has logged.
-    pub(crate) fn observe(&mut self, state: PostmasterState, is_over: bool, errors: impl FnOnce() -> String) {
-        if is_over {
-            self.exits = 0;
-        }
+    /// Call this when the member is ready, or its data is being replaced.
+    pub(crate) fn forget_exits(&mut self) {
+        self.exits = 0;
+    }
+
+    /// Call this on every turn. `errors` returns what the last postmaster has logged. Returns the cause once, at the exit
+    /// that makes it a loop.
+    pub(crate) fn observe(
+        &mut self,
+        state: PostmasterState,
+        now: Instant,
+        errors: impl FnOnce() -> String,
+    ) -> Option<String> {
         let PostmasterState::Gone { last } = state else {
             self.has_run = true;
-            return;
+            return None;
         };
         // A postmaster that the agent stops exits with 0, or by a signal.
-        if let (true, Some(exit @ Exit::Code(1..))) = (std::mem::take(&mut self.has_run), last) {
-            self.exits = self.exits.saturating_add(1);
-            let why = Some(errors()).filter(|logged| !logged.is_empty()).unwrap_or_else(|| exit.to_string());
-            self.error = format!(
-                "it keeps exiting ({why}); correct the cause that the pod's log shows, or see docs/failover.md#replace-a-member"
-            );
-        }
+        let (true, Some(exit @ Exit::Code(1..))) = (std::mem::take(&mut self.has_run), last) else {
+            return None;
+        };
+        (self.exits, self.exited_at) = (self.exits.saturating_add(1), now);
+        let why = Some(errors()).filter(|logged| !logged.is_empty()).unwrap_or_else(|| exit.to_string());
+        self.error = format!(
+            "it keeps exiting ({why}); correct the cause that the pod's log shows, or see docs/failover.md#replace-a-member"
+        );
+        (self.exits == REPORTED_AFTER).then_some(why)
     }
 
     /// What fails, and why.
-    pub(crate) fn failure(&self) -> Option<(&'static str, &str)> {
-        (self.exits >= REPORTED_AFTER).then_some(("PostgreSQL", &self.error))
+    pub(crate) fn failure(&self, now: Instant) -> Option<(&'static str, &str)> {
+        let is_recent = now.since(self.exited_at) < FORGOTTEN_AFTER;
+        (self.exits >= REPORTED_AFTER && is_recent).then_some(("PostgreSQL", &self.error))
     }
 }
 
@@ -49,18 +66,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_repeated_exits_with_an_error_are_reported_and_only_until_the_member_is_ready() {
-        let (mut crashes, running) = (CrashLoop::default(), PostmasterState::Running { pid: 7 });
+    fn only_repeated_and_recent_exits_with_an_error_are_reported() {
+        let (mut crashes, now, mut causes) = (CrashLoop::default(), Instant::default(), Vec::new());
         for exit in [Exit::Code(1), Exit::Code(0), Exit::Signal(9), Exit::Code(1), Exit::Code(1)] {
-            assert_eq!(crashes.failure(), None);
+            assert_eq!(crashes.failure(now), None);
             let gone = PostmasterState::Gone { last: Some(exit) };
-            for state in [running, gone, gone] {
-                crashes.observe(state, false, || "invalid record".to_owned());
+            for state in [PostmasterState::Running { pid: 7 }, gone, gone] {
+                causes.extend(crashes.observe(state, now, || "invalid record".to_owned()));
             }
         }
-        crashes.observe(running, false, String::new);
-        assert!(crashes.failure().is_some_and(|(_, why)| why.contains("(invalid record)")));
-        crashes.observe(running, true, String::new);
-        assert_eq!(crashes.failure(), None);
+        assert_eq!(causes, ["invalid record"]);
+        assert!(crashes.failure(now).is_some_and(|(_, why)| why.contains("(invalid record)")));
+        assert_eq!(crashes.failure(now.after(FORGOTTEN_AFTER)), None);
+        crashes.forget_exits();
+        assert_eq!(crashes.failure(now), None);
     }
 }

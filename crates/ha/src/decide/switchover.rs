@@ -30,10 +30,12 @@ const NEAR: u64 = 16 << 20;
 /// The successor: of the members that could take over at once, the one that the user prefers. In quorum mode it
 /// must be in the electorate. The stop sends it the WAL that it lacks.
 ///
-/// Clients would wait while the successor replays a backlog, so only a terminating leader accepts such a member.
+/// Clients would wait while the successor replays a backlog, so no switchover begins with such a member unless the
+/// leader terminates.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;
+    let is_decided = ctx.view.terminating || ctx.record().handover.is_some();
     let is_near = |at: Lsn| primary.flushed.0.saturating_sub(at.0) <= NEAR;
     let has_backlog = |member: &MemberId| {
         let replayed = primary.walsenders.get(&member.incarnation).and_then(|sender| sender.replayed);
@@ -45,7 +47,7 @@ fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<Member
             && !settings.is_leaving(&said.member.name)
             && settings.electable.contains(&said.member.name)
             && said.sealed_below <= ctx.epoch()
-            && (ctx.view.terminating || !has_backlog(&said.member))
+            && (is_decided || !has_backlog(&said.member))
             && primary
                 .walsenders
                 .get(&said.member.incarnation)

@@ -82,7 +82,7 @@ fn free_bytes(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
-/// Copies a backup beside the place of the data directory, for as long as the volume fills. Reports that as `what`.
+/// Copies a backup beside the place of the data directory. Reports the progress as `what`, and fails if it stalls.
 pub(super) async fn restore_files(
     context: &Context,
     repository: &PgBackRest,

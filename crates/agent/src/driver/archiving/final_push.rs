@@ -46,7 +46,11 @@ impl FinalPush {
             tokio::time::timeout(BOUND, wal_push::push_once(context, destination, self.timeline)).await;
         if let Err(error) = pushed.unwrap_or_else(|late| Err(late.into())) {
             let (repository, error) = (destination.name(), format!("{error:#}"));
-            tracing::warn!(repository, error, "the last WAL is not archived before the next start");
+            tracing::warn!(
+                repository,
+                error,
+                "the last WAL could not be archived, so only the volume has it"
+            );
         }
     }
 }

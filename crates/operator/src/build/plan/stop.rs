@@ -38,7 +38,10 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         );
     };
     if *leader != first {
-        return step(now, format!("{leader} switches over to {first}"));
+        return step(
+            now,
+            format!("{leader} switches over to {first}, once that has received and replayed its WAL"),
+        );
     }
     if now > 1 && facts.members.get(&first).is_some_and(|member| !member.ready) {
         return step(now, format!("{first} becomes the primary"));

@@ -33,7 +33,7 @@ impl Plan {
         if let Some(time) = &target.time {
             ensure!(time.0 <= now, "target.time is in the future; now it is {now}");
         }
-        let backup = choose(info, wanted, &target)?.label.clone();
+        let backup = choose(info, wanted, &target, timeline)?.label.clone();
         let last_segment = info.last_segment().filter(|_| timeline == newest).map(str::to_owned);
         Ok(Self { backup, timeline, target, last_segment })
     }
@@ -100,7 +100,12 @@ impl Plan {
 }
 
 /// The backup that is named, or the last one before the target.
-fn choose<'a>(info: &'a Info, wanted: &Restore, target: &RestoreTarget) -> anyhow::Result<&'a Backup> {
+fn choose<'a>(
+    info: &'a Info,
+    wanted: &Restore,
+    target: &RestoreTarget,
+    timeline: u32,
+) -> anyhow::Result<&'a Backup> {
     let first = info.backup.first().context("the repository has no backup of this cluster")?;
     if let Some(name) = &wanted.backup {
         let labels: Vec<&str> = info.backup.iter().map(|backup| backup.label.as_str()).collect();
@@ -111,7 +116,11 @@ fn choose<'a>(info: &'a Info, wanted: &Restore, target: &RestoreTarget) -> anyho
     }
     // A backup with damaged pages would fail the check of checksums, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    let mut latest_first = intact.into_iter().chain(damaged);
+    // The name of a segment begins with its timeline, so it sorts before the name of the next timeline.
+    let next_timeline = format!("{:08X}", timeline.saturating_add(1));
+    let is_reachable =
+        |backup: &&Backup| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
+    let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
         // A backup is consistent from its end on, which is known to the second.
         let chosen = latest_first.find(|backup| backup.timestamp.stop < time.0.as_second());
@@ -231,7 +240,19 @@ mod tests {
         let (mut info, wanted) = (info(), serde_json::from_str(r#"{"repository": "main"}"#).unwrap());
         for (damaged, chosen) in [(1, "one"), (0, "two")] {
             info.backup[damaged].error = Some(true);
-            assert_eq!(choose(&info, &wanted, &RestoreTarget::default()).unwrap().label, chosen);
+            assert_eq!(choose(&info, &wanted, &RestoreTarget::default(), 4).unwrap().label, chosen);
+        }
+    }
+
+    #[test]
+    fn a_backup_of_a_later_timeline_is_not_chosen() {
+        let mut info = info();
+        info.backup[1].archive.start = Some("000000020000000000000005".to_owned());
+        for (timeline, chosen) in [(1, "one"), (2, "two")] {
+            assert_eq!(
+                choose(&info, &Restore::default(), &RestoreTarget::default(), timeline).unwrap().label,
+                chosen
+            );
         }
     }
 
