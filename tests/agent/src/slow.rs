@@ -17,6 +17,7 @@ use crate::test_cluster::TestCluster;
 const NETWORK: u8 = 250;
 const BOUND: Duration = Duration::from_secs(300);
 const LOOK: Duration = Duration::from_millis(50);
+const SLOW_RECOVERY: Duration = Duration::from_secs(30);
 const STATEMENT: Duration = Duration::from_secs(10);
 
 /// Runs this cluster; returns whether nothing was interrupted.
@@ -106,15 +107,15 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     .await?;
     standby.kill();
     standby.start();
-    let startup = until("a recovery", async || standby.process(": startup")).await?;
-    let began = Instant::now();
-    let throttle = Throttle::process(startup, 2 << 20);
-    let buffers = read_buffers(cluster).await?;
+    // Without a throttle the whole replay takes a fraction of a second.
+    let startup = poll("a recovery", Duration::from_millis(2), async || standby.process(": startup")).await?;
+    // An unknown part is replayed before the throttle begins, so its rate leaves work for the whole time.
+    let throttle = Throttle::process(startup, 100 << 10);
+    let early = tokio::time::timeout(SLOW_RECOVERY, read_buffers(cluster)).await;
     drop(throttle);
-    let took = began.elapsed();
-    println!("slow work: recovered after {:.1} s", took.as_secs_f64());
-    anyhow::ensure!(buffers == "24MB", "it was given up after {took:?}: {buffers}");
-    anyhow::ensure!(took > Duration::from_secs(25), "it was not slow: {took:?}");
+    anyhow::ensure!(early.is_err(), "the recovery was not slow, or was given up: {early:?}");
+    let buffers = read_buffers(cluster).await?;
+    anyhow::ensure!(buffers == "24MB", "the new parameters were given up: {buffers}");
     until("the standby's return", async || {
         cluster.record().is_some_and(|record| is(&record, "pg-0", Some("pg-1"))).then_some(())
     })
@@ -148,12 +149,16 @@ async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<(
 }
 
 async fn until<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
+    poll(what, LOOK, look).await
+}
+
+async fn poll<T>(what: &str, pause: Duration, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
         if let Some(found) = look().await {
             return Ok(found);
         }
         anyhow::ensure!(start.elapsed() < BOUND, "{what} does not come");
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(pause).await;
     }
 }
