@@ -92,7 +92,11 @@ pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
 pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
     let expected =
         [("runAsUser", false), ("MATRIARCH_OPENSHIFT", true), ("[endpointslices/restricted]", true)];
-    let wrong = expected.into_iter().filter(|(text, is_needed)| rendered.contains(text) != *is_needed);
+    // The schema of a PostgresCluster has a field `runAsUser`, too.
+    let has = |text| {
+        objects(rendered).any(|(kind, object)| kind != "CustomResourceDefinition" && object.contains(text))
+    };
+    let wrong = expected.into_iter().filter(|(text, is_needed)| has(*text) != *is_needed);
     wrong.map(|(text, is_needed)| format!("{} {text}", if is_needed { "no" } else { "a fixed" })).collect()
 }
 
