@@ -218,6 +218,7 @@ pub(crate) async fn use_kubectl(world: &World) -> Result<()> {
     let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &json!({})).await?;
     let before = cluster.whole(world, 3, FORM).await?;
     kubectl(&["diff", &manifest]).await?;
+    kubectl(&["apply", "--server-side", &manifest]).await?;
     kubectl(&["diff", "--server-side", &manifest]).await?;
     kubectl(&["rollout", "restart", "statefulset/pg"]).await?;
     wait::until("every pod is replaced", HEAL, async || {
