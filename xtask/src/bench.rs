@@ -32,7 +32,7 @@ enum What {
     /// Compares a backup with plain pgBackRest, and measures how much archiving slows pgbench down.
     #[command(disable_help_flag = true)]
     Backup {
-        /// `--megabytes`, `--reps`, `--turns`; `--help` explains them.
+        /// `--megabytes`, `--reps`, `--turns`, `--seconds`; `--help` explains them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

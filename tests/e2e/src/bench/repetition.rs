@@ -328,7 +328,9 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        wait::until("a later term that is open", HANG, async || {
+        // A primary writes its dirty pages before it switches over, and serves clients meanwhile.
+        let bound = if self.conditions.under == Some(Load::DirtyPages) { HANG * 10 } else { HANG };
+        wait::until("a later term that is open", bound, async || {
             wait::when(self.observed.opened_after(term).is_some(), || format!("{:?}", self.observed.last()))
         })
         .await

@@ -1,7 +1,7 @@
 //! `bench backup`: a backup against pgBackRest run by hand, and pgbench with and without archiving.
 //!
-//! The two sides of each comparison take turns in alternating order, so that a machine whose speed changes favours
-//! neither.
+//! A machine whose speed changes must favour neither side. So the backups take turns in alternating order, and both
+//! pgbenches run at the same time. Their pods get equal shares of the processors, and archiving counts towards that share.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
-        // Autovacuum and checkpoints of one side would slow the other side down in its turn.
+        // Autovacuum and checkpoints of one side would slow both sides down at random.
         let postgres = json!({"parameters": {"autovacuum": "off", "checkpoint_timeout": "1h"}});
         let spec =
             json!({"instances": 1, "storage": {"size": "50Gi"}, "postgres": postgres, "backup": backup});
@@ -61,8 +61,11 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     for cluster in [&archived, &plain] {
         sql(world, cluster, "CHECKPOINT").await?;
     }
-    let commits = compare(arguments.turns, async |ours| {
-        pgbench(world, if ours { &archived } else { &plain }, arguments.seconds).await
+    let commits = compare(arguments.turns, async |_| {
+        tokio::try_join!(
+            pgbench(world, &archived, arguments.seconds),
+            pgbench(world, &plain, arguments.seconds)
+        )
     })
     .await?;
     plain.delete(world).await?;
@@ -80,10 +83,15 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     archive_all(world, &archived).await?;
     let size = sql(world, &archived, "SELECT sum(pg_database_size(oid)) / 1e6 FROM pg_database").await?;
     let megabytes: f64 = size.trim().parse()?;
-    let throughput = compare(arguments.reps, async |ours| {
+    let rate = async |ours| {
         let began = Instant::now();
         if ours { request_backup(world, &archived).await } else { back_up_by_hand(world, &archived).await }?;
-        Ok(megabytes / began.elapsed().as_secs_f64())
+        anyhow::Ok(megabytes / began.elapsed().as_secs_f64())
+    };
+    let throughput = compare(arguments.reps, async |pair| {
+        let we_begin = pair % 2 == 0;
+        let (first, second) = (rate(we_begin).await?, rate(!we_begin).await?);
+        Ok(if we_begin { (first, second) } else { (second, first) })
     })
     .await?;
     println!("| what | compared with | repetitions | Matriarch | peer | share of peer % | target % |");
@@ -93,14 +101,12 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     Ok(())
 }
 
-/// Measures our side (`true`) and the peer's in pairs. Returns the cells of the table: the number of pairs, both
+/// Measures pairs of our rate and the peer's. Returns the cells of the table: the number of pairs, both
 /// medians, and the median share with the lowest and the highest one.
-async fn compare(pairs: u32, rate: impl AsyncFn(bool) -> Result<f64>) -> Result<String> {
+async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64)>) -> Result<String> {
     let (mut our_rates, mut peer_rates, mut shares) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..pairs {
-        let we_begin = pair % 2 == 0;
-        let (first, second) = (rate(we_begin).await?, rate(!we_begin).await?);
-        let (our, peer) = if we_begin { (first, second) } else { (second, first) };
+        let (our, peer) = measure_pair(pair).await?;
         eprintln!("{} of {pairs}: {our:.1} against {peer:.1}", pair + 1);
         our_rates.push(our);
         peer_rates.push(peer);
