@@ -164,8 +164,7 @@ impl<'a> Pusher<'a> {
         let until = state.archived_until.map(Time);
         let is_due = self.reported.is_none_or(|reported| reported.elapsed() >= REPORT);
         if is_due && until > state.status.restorable_until {
-            state.status.restorable_until = until;
-            state.status.last_segment = state.last_segment.clone();
+            (state.status.restorable_until, state.status.last_segment) = (until, state.last_segment.clone());
             self.reported = Some(Instant::now());
         }
     }
