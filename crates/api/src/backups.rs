@@ -156,8 +156,8 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Those of these backups, oldest first, that have read damaged pages themselves. Later ones inherit the damage until
-    /// the next full backup, whichever member they read.
+    /// Returns the backups that found damaged pages on the member that they read. A backup that builds on a damaged one
+    /// is left out, because pgBackRest marks it as damaged even if its member is intact. `backups` must be oldest first.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {

@@ -160,8 +160,8 @@ impl PgBackRest {
     /// [`Self::restore_command`] along `timeline`.
     ///
     /// # Errors
-    /// [`Error::OtherHistory`], before anything is copied, when that timeline does not lead through the backup. There is
-    /// no such backup, or the directory is not empty.
+    /// [`Error::OtherHistory`], before anything is copied, if the backup is not in that timeline's history.
+    /// Another error if there is no such backup, or the directory is not empty.
     pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
         // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway (B8).
         let options = [

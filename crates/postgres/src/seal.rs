@@ -84,7 +84,7 @@ pub async fn stop_receiving(
         return Err(SealError::NotInRecovery);
     }
     let mut found = found?;
-    // The time counts from here, because a slow disk may have taken all of it for the file.
+    // The deadline starts after the settings are written, because a slow disk could use it up with that write.
     let (deadline, patience) = (Deadline::after(bound), Deadline::after(PATIENCE.min(bound)));
     let mut what = "the startup process did not confirm";
     loop {

@@ -109,7 +109,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     standby.start();
     // Without a throttle the whole replay takes a fraction of a second.
     let startup = poll("a recovery", Duration::from_millis(2), async || standby.process(": startup")).await?;
-    // An unknown part is replayed before the throttle begins, so its rate leaves work for the whole time.
+    // The rate is very low, because the standby may have replayed most of its WAL before the throttle begins.
     let throttle = Throttle::process(startup, 100 << 10);
     let early = tokio::time::timeout(SLOW_RECOVERY, read_buffers(cluster)).await;
     drop(throttle);

@@ -1,7 +1,7 @@
 //! Notices a PostgreSQL that keeps exiting before its member is ready.
 //!
-//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. No act fails then, so
-//! the member would seem to recover for ever.
+//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The act that
+//! started it has succeeded by then, so only this count keeps the member from being reported as recovering for ever.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use ha::Instant;
 use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
-/// The number of exits from which they are reported.
+/// This many exits count as a crash loop.
 const REPORTED_AFTER: u32 = 3;
 /// The report ends this long after the last exit, because the cause may be corrected and a long replay under way.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
@@ -30,8 +30,8 @@ impl CrashLoop {
         self.exits = 0;
     }
 
-    /// Call this on every turn. `errors` returns what the last postmaster has logged. Returns the cause once, at the exit
-    /// that makes it a loop.
+    /// Call this on every turn. `errors` returns what the last postmaster has logged. Returns the cause once, when the
+    /// count reaches [`REPORTED_AFTER`].
     pub(crate) fn observe(
         &mut self,
         state: PostmasterState,
@@ -54,7 +54,7 @@ impl CrashLoop {
         (self.exits == REPORTED_AFTER).then_some(why)
     }
 
-    /// What fails, and why.
+    /// Returns the name and the error that the member reports as failing, while the crash loop lasts.
     pub(crate) fn failure(&self, now: Instant) -> Option<(&'static str, &str)> {
         let is_recent = now.since(self.exited_at) < FORGOTTEN_AFTER;
         (self.exits >= REPORTED_AFTER && is_recent).then_some(("PostgreSQL", &self.error))

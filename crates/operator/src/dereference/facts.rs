@@ -42,8 +42,8 @@ pub struct ClusterFacts {
     pub uninitialised: bool,
     /// Members in any electorate of the record.
     pub in_any_electorate: BTreeSet<String>,
-    /// The members and former members that have a volume, while the record is not known. Any of them may have the newest
-    /// data.
+    /// Names every member and former member with a volume if the record is unknown, because any of them may have the
+    /// newest data. Empty otherwise.
     pub unrecorded_copies: BTreeSet<String>,
     /// Members in the electorate in force.
     pub in_current_electorate: BTreeSet<String>,

@@ -85,8 +85,8 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// Starts two pairs of servers with the same data, one with agents and one without. The members fill pgbench's
-    /// tables first and are then killed, so that their directories do not change while they are copied.
+    /// Starts two pairs of servers with the same data, one with agents and one without. The data is loaded into the
+    /// first pair, which is then killed, so that its directories do not change while they are copied for the second.
     pub(super) async fn prepare(binaries: &Binaries, settings: Settings, clients: Vec<u32>) -> Result<Self> {
         let root = Scratch::new_in(&settings.storage.directory(), "o");
         let root = root.context("make a directory for the servers")?;

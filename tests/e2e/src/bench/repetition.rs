@@ -328,7 +328,7 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        // A primary writes its dirty pages before it switches over, and serves clients meanwhile.
+        // This load needs a longer bound, because the primary writes all dirty pages before it switches over.
         let bound = if self.conditions.under == Some(Load::DirtyPages) { HANG * 10 } else { HANG };
         wait::until("a later term that is open", bound, async || {
             wait::when(self.observed.opened_after(term).is_some(), || format!("{:?}", self.observed.last()))

@@ -30,7 +30,7 @@ impl World {
     /// Checks three conditions when a leader opens its gate, because clients can commit from then on:
     ///
     /// - Every process of PostgreSQL waits for an electorate in the record (I7).
-    /// - As many standbys as a commit needs have flushed the first WAL record of this start (I13).
+    /// - Enough standbys for a commit have flushed the first WAL record that this primary wrote (I13).
     /// - The leader has read the next transaction id (I13).
     ///
     /// During a change the record has two electorates. Either one is enough, because an election must hear both.

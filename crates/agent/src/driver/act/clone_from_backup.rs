@@ -20,7 +20,7 @@ use crate::driver::context::Context;
 
 /// The disk may still be busy with the copy when its control file is read.
 const CONTROL: Duration = Duration::from_secs(600);
-/// How long a copy may write nothing.
+/// A copy fails when it has written nothing for this long.
 const STALLED: Duration = Duration::from_secs(600);
 /// A repository that does not answer must not delay the clone of the leader for long.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -179,7 +179,7 @@ impl Source {
             // The segment in which a timeline begins has a copy of what came before in it.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // The leader goes on writing, and may remove the WAL at which it was when this began.
+            // Read the leader's position again, because it may have removed the WAL at its earlier position by now.
             written = written_by(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup through which the target's timeline leads (B7). Only pgBackRest knows the history of that
-/// timeline at this point, so the backups are tried in turn.
+/// Copies the best backup in the history of the target's timeline. It tries the backups in turn, because only pgBackRest
+/// can read that history before a backup is copied (B7).
 async fn copy_backup(context: &Context, source: &PgBackRest, restore: &Restore) -> anyhow::Result<Plan> {
     let mut info = source.info().await?;
     loop {

@@ -28,8 +28,8 @@ use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterState, StartCommand};
 
 const CONTROL: Duration = Duration::from_secs(10);
-/// A standby that rejects connections for this long counts as started. It may accept none before it has an upstream
-/// (P29), which only the next act gives it.
+/// A standby that rejects connections for this long counts as started. A longer wait could last for ever, because the
+/// standby may need WAL from its leader first, and it follows the leader only after the start has ended (P29).
 const WATCH_STANDBY: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery itself has no
 /// time limit; a stop or a seal replaces the act.

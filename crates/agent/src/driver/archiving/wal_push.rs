@@ -52,7 +52,7 @@ pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destina
     }
 }
 
-/// Pushes the files that wait now, once.
+/// Pushes the files that wait for the archive, and returns at the first failure.
 pub(super) async fn push_once(
     context: &Context,
     destination: &Destination,

@@ -51,7 +51,7 @@ pub(crate) async fn continue_archive(world: &World) -> Result<()> {
     backed_up(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
 
-    // The newest backup is on a later timeline than the abandoned history, so an earlier one must be chosen.
+    // This restore follows the lost leader's timeline. It must skip the backups made after the forced promotion.
     expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
         .await?;
     let named =

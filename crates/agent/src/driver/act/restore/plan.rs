@@ -116,7 +116,7 @@ fn choose<'a>(
     }
     // A backup with damaged pages would fail the check of checksums, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    // The name of a segment begins with its timeline, so it sorts before the name of the next timeline.
+    // Skip backups of later timelines. Segment names begin with the timeline, so comparing the text is enough.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
         |backup: &&Backup| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
