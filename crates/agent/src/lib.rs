@@ -5,8 +5,6 @@
 //! is the part that a broken agent cannot break: it holds the volume's lock, answers the kubelet, and kills every
 //! process of PostgreSQL when the agent does not respond.
 
-#![allow(missing_docs, reason = "only the program and its tests use this library")]
-
 mod api_request_metrics;
 pub mod archive_command;
 pub mod cli;

@@ -5,6 +5,7 @@
 //! tells members what to do. It has no client for Kubernetes. `tests/crd.rs` checks that the committed YAML is
 //! generated from this code and stays small.
 
+#![warn(missing_docs)]
 #![expect(
     unreachable_pub,
     reason = "kube's derive repeats every struct, with its visibility, inside a function"

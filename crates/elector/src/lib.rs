@@ -30,6 +30,8 @@
 //! }
 //! ```
 
+#![warn(missing_docs)]
+
 mod elector;
 mod lead;
 #[cfg(test)]

@@ -9,8 +9,6 @@
 //!
 //! Rule numbers refer to `docs/protocol.md` (I, S, L, A, F) and `docs/protocol-facts.md` (P, K).
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod action;
 pub mod announcement;
 pub mod decide;

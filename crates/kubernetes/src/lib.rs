@@ -6,8 +6,6 @@
 //! [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL, and no other crate builds
 //! patches.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 mod adaptive_timeout;
 pub mod apply;
 pub mod call;

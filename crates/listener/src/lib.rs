@@ -4,8 +4,6 @@
 //! behind idle connections. So a listener here always accepts, and closes its oldest connection when it has too many
 //! ([`ConnectionLimit`]). [`http::serve`] is an HTTP server that does so.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;

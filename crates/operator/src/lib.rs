@@ -5,11 +5,6 @@
 //! steps before it. [`databases`] handles roles and databases, and [`backups`] backups. The operator never decides
 //! a failover and is not needed for one.
 
-#![allow(
-    missing_docs,
-    reason = "only tests of this workspace use the library, and a comment that repeats a name helps nobody"
-)]
-
 pub mod admission;
 pub mod apply;
 pub mod backoff;

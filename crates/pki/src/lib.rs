@@ -6,8 +6,6 @@
 //!
 //! Callers pass the time as an argument. Only TLS handshakes read the clock.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 mod acknowledgement;
 mod authority;
 mod bundle;

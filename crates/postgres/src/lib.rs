@@ -16,8 +16,6 @@
 //! | [`roles`], [`passwords`], [`databases`], [`script`] | what is created in the database |
 //! | [`checks`] | the user's SQL that must hold in a restored database |
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod amcheck;
 pub mod archiver;
 pub mod binaries;

@@ -3,8 +3,6 @@
 //! A process logs one JSON object per line, or compact lines if standard error is a terminal. A log line that cannot be
 //! written never fails the caller.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod log;
 pub mod metrics;
 mod report;

@@ -4,8 +4,6 @@
 //! trusts. No message is longer than [`frame::MAX_FRAME`], and every wait has a limit. Both the agent and the operator
 //! use this crate. `crates/agent/tests/peers.rs` tests it with real connections.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod frame;
 mod member_client;
 pub mod question;

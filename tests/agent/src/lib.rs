@@ -1,7 +1,6 @@
 //! Runs real supervisors, agents and PostgreSQL servers on loopback addresses, with a small API server. The crash tests
 //! and the overhead benchmark share this.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

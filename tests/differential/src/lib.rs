@@ -10,8 +10,6 @@
 //! `--sequences 500` is the long form. The real servers are right
 //! (`docs/decisions/0009-where-the-model-differed.md`); the differences that remain are in `docs/protocol-tests.md`.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 mod client;
 pub mod compare;
 pub mod directed;

@@ -19,8 +19,6 @@
 //! `matriarch-model --mutations` shows that the search finds errors. The states that it must reach show that it
 //! means something (`check`).
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod bound;
 pub mod check;
 pub mod decider;

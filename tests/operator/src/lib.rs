@@ -1,7 +1,6 @@
 //! What tests and benchmarks of the operator share: an API server without nodes, a namespace in it, and simulated
 //! kubelets and agents.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

@@ -8,7 +8,6 @@ use crate::labels::Role;
 
 /// A request of an agent.
 #[derive(Debug, Clone)]
-#[allow(missing_docs, reason = "the fields are the record's own words")]
 pub enum Request {
     /// A fresh read of record and route.
     Get,
@@ -30,7 +29,6 @@ pub enum Request {
 
 /// An answer to an agent.
 #[derive(Debug, Clone)]
-#[allow(missing_docs, reason = "the fields are the record's own words")]
 pub enum Response {
     State {
         record: Record,

@@ -17,10 +17,6 @@ use crate::wal::Rec;
 /// An event. It names the life that it is for (`agent`, `pg`, `pod`), and has no effect when that one has
 /// ended.
 #[derive(Debug, Clone)]
-#[allow(
-    missing_docs,
-    reason = "m is a member's index, agent, pg and pod are lives; the rest says what it is"
-)]
 pub enum Event {
     /// An agent runs a turn.
     Tick { m: usize, agent: u64 },

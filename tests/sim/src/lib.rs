@@ -6,8 +6,6 @@
 //! after they took effect, and frozen processes continue where they stopped. `matriarch-sim --mutations` proves
 //! that it finds errors.
 
-#![allow(missing_docs, reason = "only crates of this workspace use it, and most names need no comment")]
-
 pub mod actions;
 pub mod agent;
 pub mod api_server;

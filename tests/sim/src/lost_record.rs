@@ -34,7 +34,6 @@ pub(crate) const BACK: u64 = 25 * SECOND;
 
 /// A step on the way to a restored record.
 #[derive(Debug, Clone)]
-#[allow(missing_docs, reason = "m is a member's index, attempt one look of one copy")]
 pub enum Rebuild {
     /// The question arrives at a member.
     Ask { attempt: u64, m: usize },
