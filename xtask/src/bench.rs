@@ -16,16 +16,17 @@ use crate::{end_to_end, workspace};
 #[derive(Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    what: What,
+    benchmark: Benchmark,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// How long clients cannot write when the primary fails, by fault; JSON lines, and a table of percentiles.
+enum Benchmark {
+    /// Measures how long clients cannot write after each kind of fault. Writes JSON lines and prints a table
+    /// of percentiles.
     #[command(disable_help_flag = true)]
     Failover {
-        /// `--faults`, `--then`, `--reps`, `--peer`, `--settings`, `--slice-changes`, `--more-clients`, `--under`,
-        /// `--away`, `--lasts`, `--out`, `--table`; `--help` explains them.
+        /// `--faults`, `--then`, `--reps`, `--peer`, `--settings`, `--slice-changes`, `--more-clients`,
+        /// `--under`, `--away`, `--lasts`, `--out`, `--table`; `--help` explains them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -47,46 +48,42 @@ enum What {
     },
 }
 
-/// Options that measure nothing, so neither a rig nor images are needed.
+/// With one of these options, a benchmark measures nothing and needs neither a rig nor images.
 const OFFLINE_OPTIONS: [&str; 3] = ["--table", "--help", "-h"];
 
-/// Starts the rig if necessary, installs this tree on it, and measures. An interrupted series is resumed.
-///
-/// # Errors
-/// When the rig or the benchmark cannot be started.
+/// Starts the rig if necessary, installs this checkout on it, and measures. Resumes an interrupted series.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let (task, arguments) = match &arguments.what {
-        What::Failover { arguments } => ("failover", arguments),
-        What::Backup { arguments } => ("backup-speed", arguments),
-        What::Overhead(arguments) => return overhead::run(arguments),
-        What::Scale { arguments } => return scale::run(arguments),
+    let (task, arguments) = match &arguments.benchmark {
+        Benchmark::Failover { arguments } => ("failover", arguments),
+        Benchmark::Backup { arguments } => ("backup-speed", arguments),
+        Benchmark::Overhead(arguments) => return overhead::run(arguments),
+        Benchmark::Scale { arguments } => return scale::run(arguments),
     };
     if arguments.iter().any(|argument| OFFLINE_OPTIONS.contains(&argument.as_str())) {
         return run_program(workspace::program("matriarch-e2e", "dev")?.arg(task).args(arguments));
     }
     let _rig = StartedRig::unless_running(None, &["--fsync"])?;
     let mut program = end_to_end::prepare()?;
-    for image in [peer(arguments), clock(arguments)].into_iter().flatten() {
+    for image in [peer_image(arguments), clock_image(arguments)].into_iter().flatten() {
         end_to_end::load_image(image)?;
     }
     run_program(program.arg(task).args(arguments))
 }
 
-/// Runs the program that measures, and passes on its exit code.
 fn run_program(program: &mut Command) -> Result<ExitCode> {
     let status = program.status().context("running the measurement")?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The system to compare with, when it needs an image of its own.
-fn peer(arguments: &[String]) -> Option<&str> {
+/// Returns the value of `--peer` if it names another product, whose image must be loaded.
+fn peer_image(arguments: &[String]) -> Option<&str> {
     let (at, argument) = arguments.iter().enumerate().find(|(_, argument)| argument.starts_with("--peer"))?;
     let named = argument.strip_prefix("--peer=").or_else(|| arguments.get(at + 1).map(String::as_str));
     named.filter(|named| *named != "matriarch")
 }
 
-/// Whether the settings name the image whose clock can be stepped.
-fn clock(arguments: &[String]) -> Option<&'static str> {
+/// Returns the name of the extra image with a steppable clock if the arguments refer to that image.
+fn clock_image(arguments: &[String]) -> Option<&'static str> {
     arguments.iter().any(|argument| argument.contains(clock::REFERENCE)).then_some("clock")
 }
 
@@ -97,11 +94,14 @@ mod tests {
     #[test]
     fn images_are_found_by_the_arguments() {
         let of = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(peer(&of("--reps 5 --peer patroni")), Some("patroni"));
-        assert_eq!(peer(&of("--peer=patroni --reps 5")), Some("patroni"));
-        assert_eq!(peer(&of("--peer matriarch")), None);
-        assert_eq!(peer(&of("--reps 5")), None);
-        assert_eq!(clock(&of("--reps 5")), None);
-        assert_eq!(clock(&of(r#"--settings {"spec":{"image":"rig.test/pg-clock:17"}}"#)), Some("clock"));
+        assert_eq!(peer_image(&of("--reps 5 --peer patroni")), Some("patroni"));
+        assert_eq!(peer_image(&of("--peer=patroni --reps 5")), Some("patroni"));
+        assert_eq!(peer_image(&of("--peer matriarch")), None);
+        assert_eq!(peer_image(&of("--reps 5")), None);
+        assert_eq!(clock_image(&of("--reps 5")), None);
+        assert_eq!(
+            clock_image(&of(r#"--settings {"spec":{"image":"rig.test/pg-clock:17"}}"#)),
+            Some("clock")
+        );
     }
 }

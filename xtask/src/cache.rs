@@ -1,5 +1,5 @@
-//! The cache of build results outside the tree. Each result is named after the hash of its inputs, so that a second run
-//! builds nothing and changed inputs never get an old result.
+//! The cache of build results outside the tree. Each result is named after the hash of its inputs, so that a
+//! second run builds nothing and changed inputs never get an old result.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 
-/// The directory of everything that can be made again.
 #[derive(Clone, Debug)]
 pub(crate) struct Cache {
     root: PathBuf,
 }
 
 impl Cache {
-    /// `$MATRIARCH_CACHE`, or `~/.cache/matriarch`.
+    /// Opens `$MATRIARCH_CACHE`, which defaults to `~/.cache/matriarch`.
     pub(crate) fn open() -> Result<Self> {
         let root = match std::env::var_os("MATRIARCH_CACHE") {
             Some(path) => PathBuf::from(path),
@@ -25,7 +24,7 @@ impl Cache {
             }
         };
         ensure!(root.is_absolute(), "MATRIARCH_CACHE must be an absolute path");
-        // A node of the rig mounts its own file systems over these.
+        // A node of the rig mounts its own file systems over these directories, which would hide the cache.
         ensure!(
             !["/run", "/var/log", "/proc", "/sys"].iter().any(|hidden| root.starts_with(hidden)),
             "MATRIARCH_CACHE must not be under /run, /var/log, /proc or /sys"
@@ -43,13 +42,12 @@ impl Cache {
         &self.root
     }
 
-    /// A path below the cache.
     pub(crate) fn path(&self, relative: impl AsRef<Path>) -> PathBuf {
         self.root.join(relative)
     }
 
-    /// Returns the path `kind/name-key`, and calls `make` if it is missing. `make` writes to a temporary path, which is
-    /// renamed when the result is complete.
+    /// Returns the path `kind/name-key`, and calls `make` if it is missing. `make` writes to a temporary
+    /// path, which is renamed when the result is complete.
     pub(crate) fn ensure(
         &self,
         kind: &str,
@@ -75,7 +73,7 @@ impl Cache {
     }
 }
 
-/// Removes a file or a directory with all it holds; one that is not there is fine.
+/// Removes a file or a whole directory. A missing path is not an error.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     let outcome = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
@@ -98,10 +96,10 @@ impl Key {
         Self(hash)
     }
 
-    /// Adds one ingredient. Lengths are part of the hash, so that "ab" and "c" differ from "a" and "bc".
+    /// Adds one input. Its length is hashed too, so that "ab", "c" differs from "a", "bc".
     #[must_use]
-    pub(crate) fn with(mut self, ingredient: impl AsRef<[u8]>) -> Self {
-        let bytes = ingredient.as_ref();
+    pub(crate) fn with(mut self, input: impl AsRef<[u8]>) -> Self {
+        let bytes = input.as_ref();
         self.0.update(bytes.len().to_le_bytes());
         self.0.update(bytes);
         self
@@ -113,7 +111,6 @@ impl Key {
     }
 }
 
-/// Bytes as text, two digits each.
 pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
     for byte in bytes {
@@ -127,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ingredients_do_not_run_into_each_other() {
+    fn the_boundary_between_inputs_changes_the_key() {
         let one = Key::new("x").with("ab").with("c").text();
         let other = Key::new("x").with("a").with("bc").text();
         assert_ne!(one, other);
     }
 
     #[test]
-    fn what_failed_half_way_is_not_found_later() {
+    fn a_partial_result_is_not_cached() {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::at(directory.path());
         let key = Key::new("x");

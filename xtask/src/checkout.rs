@@ -1,20 +1,21 @@
-//! The checkout that this program works on: its root directory, its cargo, and this very program.
+//! Locates the checkout that xtask works on, and builds commands that run cargo or xtask in it.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// The root of the checkout, from cargo's environment at run time, or else at compile time. The compiled path may be
-/// wrong: two checkouts may share a target directory, and cargo does not rebuild when only the path differs.
+/// Returns the root of the checkout. The path from cargo's environment is preferred to the one that was
+/// compiled in: two checkouts may share a target directory, and cargo does not rebuild when only the path
+/// differs.
 pub(crate) fn root() -> PathBuf {
     let now = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let package = now.filter(|it| it.ends_with("xtask")).unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     package.join("..")
 }
 
-/// The path of this program, to start it again later. A build may replace the file meanwhile; then the kernel marks the
-/// name as deleted, and the new file serves as well.
+/// Returns the path of this program. If a build has replaced the file, the kernel appends " (deleted)" to the
+/// path, and the new file is used instead.
 pub(crate) fn own_program() -> Result<PathBuf> {
     let named = std::env::current_exe().context("finding this program")?;
     let newer = named.to_str().and_then(|name| name.strip_suffix(" (deleted)")).map(PathBuf::from);
@@ -31,10 +32,10 @@ pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
     Ok(command)
 }
 
-/// A command for the cargo that runs this program, or the one in `PATH`.
+/// Returns a command for the cargo that started this program, or else for the cargo in `PATH`.
 ///
-/// The variables with the path of this package are removed: the build script of `ring` runs again when they change, and
-/// then everything that uses TLS would be compiled again at the first build of every other checkout.
+/// The variables that describe the xtask package are removed. The build script of `ring` reruns when they
+/// change, so switching between checkouts would recompile every crate that uses TLS.
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(arguments).current_dir(root());

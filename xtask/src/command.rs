@@ -1,7 +1,5 @@
-//! Runs other programs: a long one with visible progress, a short one quietly, and each of them with
-//! the end of its output in the error when it fails.
-//!
-//! Nothing here goes through a shell, and nothing waits without a bound.
+//! Runs other programs without a shell. Long steps show their progress and have a timeout. When a program
+//! fails, the error includes the end of its output.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, IsTerminal, Write};
@@ -11,16 +9,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-/// How many lines of a failed program's output an error carries.
-const TAIL: usize = 40;
+/// How many lines of a failed program's output the error includes.
+const TAIL_LINES: usize = 40;
 /// How often a long step prints its progress when the output is not a terminal.
-const HEARTBEAT: Duration = Duration::from_secs(20);
-/// How often the line on a terminal is redrawn.
-const REDRAW: Duration = Duration::from_millis(200);
-/// No single step may take longer than this, whatever it is.
-const LIMIT: Duration = Duration::from_secs(3600);
+const PRINT_INTERVAL: Duration = Duration::from_secs(20);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs a long step. Its output is not shown, except for the newest line as a sign of progress; when it
 /// fails, the error ends with its last lines.
@@ -30,7 +26,7 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
     command.stdin(Stdio::null()).stdout(writer.try_clone().context("copying a pipe")?).stderr(writer);
     let mut child = command.spawn().with_context(|| format!("starting {}", describe(&command)))?;
-    drop(command); // Or our own copies of the pipe's writing end would keep it open for ever.
+    drop(command); // Closes our copies of the pipe's write end, or the reader would never see EOF.
 
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {
@@ -41,15 +37,12 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
         }
     });
 
-    let mut tail = VecDeque::with_capacity(TAIL);
+    let mut tail = VecDeque::with_capacity(TAIL_LINES);
     let status = loop {
-        match lines.recv_timeout(REDRAW) {
+        match lines.recv_timeout(REDRAW_INTERVAL) {
             Ok(line) if line.is_empty() => {}
             Ok(line) => {
-                if tail.len() == TAIL {
-                    tail.pop_front();
-                }
-                tail.push_back(line);
+                push_to_tail(&mut tail, line);
                 continue;
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {}
@@ -59,16 +52,13 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
         if let Some(status) = child.try_wait().context("waiting for a program")? {
             break status;
         }
-        if started.elapsed() > LIMIT {
+        if started.elapsed() > STEP_TIMEOUT {
             child.kill().context("ending a program that took too long")?;
         }
         progress.update(tail.back().map_or("", String::as_str));
     };
     for line in lines.try_iter().filter(|line| !line.is_empty()) {
-        if tail.len() == TAIL {
-            tail.pop_front();
-        }
-        tail.push_back(line);
+        push_to_tail(&mut tail, line);
     }
     progress.finish(status.success());
     if !status.success() {
@@ -78,13 +68,29 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a short program and returns what it wrote to standard output; on failure the error carries what it
-/// wrote to standard error.
+fn push_to_tail(tail: &mut VecDeque<String>, line: String) {
+    if tail.len() == TAIL_LINES {
+        tail.pop_front();
+    }
+    tail.push_back(line);
+}
+
+/// Runs a short program and returns its standard output. On failure, the error includes its standard error.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output =
         command.stdin(Stdio::null()).output().with_context(|| format!("starting {}", describe(command)))?;
     check_status(command, &output)?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a short program quietly and returns whether it succeeded.
+pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
+    let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
+    Ok(status.with_context(|| format!("starting {}", describe(command)))?.success())
+}
+
+pub(crate) fn is_installed(program: &str) -> bool {
+    output(&mut command(program, ["--version"])).is_ok()
 }
 
 /// Like [`output`], with `input` on standard input.
@@ -96,12 +102,27 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Result<String> {
         .spawn()
         .with_context(|| format!("starting {}", describe(command)))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that stops reading early says why on standard error, which is the better message.
+        // If the program stops reading early, its standard error explains more than the write error would.
         let _ = stdin.write_all(input);
     }
     let output = child.wait_with_output().with_context(|| format!("waiting for {}", describe(command)))?;
     check_status(command, &output)?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Polls until `done` returns true. Fails with the message `failure` after `timeout`.
+pub(crate) fn wait_until(
+    timeout: Duration,
+    interval: Duration,
+    failure: &str,
+    mut done: impl FnMut() -> Result<bool>,
+) -> Result<()> {
+    let started = Instant::now();
+    while !done()? {
+        ensure!(started.elapsed() < timeout, "{failure}");
+        thread::sleep(interval);
+    }
+    Ok(())
 }
 
 /// Replaces this process with the command. Returns only if `exec` fails.
@@ -110,7 +131,6 @@ pub(crate) fn replace(command: &mut Command) -> Result<ExitCode> {
     Err(error).with_context(|| format!("starting {}", describe(command)))
 }
 
-/// A command from a program and its arguments.
 pub(crate) fn command<I, S>(program: impl AsRef<std::ffi::OsStr>, arguments: I) -> Command
 where
     I: IntoIterator<Item = S>,
@@ -126,23 +146,22 @@ fn check_status(command: &Command, output: &Output) -> Result<()> {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    bail!("{}: {}: {}", describe(command), output.status, last_lines(&stderr, TAIL))
+    bail!("{}: {}: {}", describe(command), output.status, last_lines(&stderr, TAIL_LINES))
 }
 
-/// The last `count` lines of a text.
 pub(crate) fn last_lines(text: &str, count: usize) -> String {
     let lines: Vec<&str> = text.trim_end().lines().collect();
     lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join("\n  ")
 }
 
-/// The program and its first arguments, as one would type them.
+/// Formats the program and its first arguments for an error message.
 pub(crate) fn describe(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
     words.extend(command.get_args().take(4).map(|word| word.to_string_lossy().into_owned()));
     words.join(" ")
 }
 
-/// Where a step's progress is shown: one line that is redrawn on a terminal, a line now and then elsewhere.
+/// Shows the progress of a step. On a terminal it redraws one line, elsewhere it prints a line now and then.
 struct ProgressLine {
     label: String,
     started: Instant,
@@ -161,7 +180,7 @@ impl ProgressLine {
     }
 
     fn update(&mut self, newest: &str) {
-        let pause = if self.terminal { REDRAW } else { HEARTBEAT };
+        let pause = if self.terminal { REDRAW_INTERVAL } else { PRINT_INTERVAL };
         if self.drawn.elapsed() < pause {
             return;
         }
@@ -175,8 +194,8 @@ impl ProgressLine {
         }
     }
 
-    fn finish(&self, well: bool) {
-        let mark = if well { "✓" } else { "✗" };
+    fn finish(&self, succeeded: bool) {
+        let mark = if succeeded { "✓" } else { "✗" };
         let clear = if self.terminal { "\r\x1b[K" } else { "" };
         eprintln!("{clear}{mark} {} ({:.1} s)", self.label, self.started.elapsed().as_secs_f64());
     }

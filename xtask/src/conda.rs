@@ -1,5 +1,5 @@
-//! Takes older versions of Kubernetes from conda-forge if `micromamba` is installed, which saves ten minutes of
-//! compiling for each.
+//! Installs older versions of Kubernetes from conda-forge if `micromamba` is available, which saves ten
+//! minutes of compiling per version.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -20,10 +20,11 @@ exec "$(dirname "$(readlink -f "$0")")/bin/$name" "$@"
 "#;
 
 pub(crate) fn has_kubernetes(version: &str) -> bool {
-    PACKAGED.contains(&version) && command::output(&mut command::command("micromamba", ["--version"])).is_ok()
+    PACKAGED.contains(&version) && command::is_installed("micromamba")
 }
 
-/// Returns the program `kube` of this version. `compiled` is that of any other, which has the rig's provisioner.
+/// Installs this version and returns the path of its `kube` script. conda-forge lacks the rig's volume
+/// provisioner, so it is taken from `compiled`, the compiled `kube` of any other version.
 pub(crate) fn kubernetes(cache: &Cache, version: &str, compiled: &Path) -> Result<PathBuf> {
     let key = Key::new("conda 1").with(version).with(KUBE).with(compiled.as_os_str().as_encoded_bytes());
     let installed = cache.ensure("bin", "kube", &key, "", |directory| {

@@ -1,4 +1,4 @@
-//! Writes the custom resource definitions that `crates/api` generates to `crds/` and into the chart that installs them.
+//! Writes the CRDs that `crates/api` generates to `crds/` and into the chart that installs them.
 
 use std::process::ExitCode;
 
@@ -7,12 +7,12 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{checkout, command, workspace};
 
 /// The directories with the generated CRDs. Each file is named after the plural of its resource.
-const COPIES: [&str; 2] = ["crds", "charts/matriarch-crds/files"];
+const DIRECTORIES: [&str; 2] = ["crds", "charts/matriarch-crds/files"];
 
 /// Generates the custom resource definitions.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Changes nothing; fails when a checked-in file is not the generated one.
+    /// Change nothing, and fail if a checked-in file differs from the generated one.
     #[arg(long)]
     check: bool,
 }
@@ -24,7 +24,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     for definition in text.split("---\n").filter(|text| !text.is_empty()) {
         let name = definition.lines().find_map(|line| line.strip_prefix("  name: "));
         let name = name.and_then(|name| name.split('.').next()).context("a definition has no name")?;
-        let copies = COPIES.map(|directory| checkout::root().join(directory).join(format!("{name}.yaml")));
+        let copies =
+            DIRECTORIES.map(|directory| checkout::root().join(directory).join(format!("{name}.yaml")));
         files.extend(copies.map(|path| (path, format!("---\n{definition}"))));
     }
     ensure!(!files.is_empty(), "the generator printed no definition");

@@ -1,13 +1,13 @@
-//! Shows the product: three members form, clients write, the primary dies, another takes over, nothing is lost.
+//! `cargo xtask demo`: starts three members and a writing client, kills the primary, and shows that no
+//! acknowledged row is lost.
 //!
-//! The pod of the primary is deleted with force: the API server forgets it at once, and the kubelet kills its
-//! processes, on any Kubernetes. When a step fails, the exit code says so, and what this command started is removed
-//! again.
+//! The primary's pod is force-deleted, which works on any Kubernetes: the API server removes the pod at once,
+//! and the kubelet kills its processes. If a step fails, the command removes everything that it has started.
 
 mod client;
 
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,17 +15,15 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use crate::checkout;
-use crate::deploy::{self, Options, Target};
+use crate::deploy::{self, ImageNames, Target};
 use crate::rig::StartedRig;
 use crate::{command, packages};
 
 const NAMESPACE: &str = "matriarch-demo";
-/// The cluster's name in the example.
+/// The name of the cluster in `examples/minimal.yaml`.
 const CLUSTER: &str = "pg";
-/// The label of the members.
-const MEMBERS: &str = "matriarch.dev/cluster=pg";
-/// Bound of each wait.
-const BOUND: Duration = Duration::from_secs(240);
+const MEMBER_SELECTOR: &str = "matriarch.dev/cluster=pg";
+const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Starts three members, kills the primary, and shows that a client sees only a short pause.
 #[derive(clap::Args)]
@@ -49,7 +47,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let started = Instant::now();
-    let (target, options, client_image) = choose(arguments)?;
+    let (target, options, client_image) = target_and_images(arguments)?;
     let rig = match target {
         Target::Rig => {
             packages::ensure_installed()?;
@@ -80,8 +78,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
 }
 
-fn choose(arguments: &Arguments) -> Result<(Target, Options, String)> {
-    let defaults = Options::default();
+fn target_and_images(arguments: &Arguments) -> Result<(Target, ImageNames, String)> {
+    let defaults = ImageNames::default();
     let Some(kubeconfig) = &arguments.kubeconfig else {
         return Ok((Target::Rig, defaults, client::IMAGE.to_owned()));
     };
@@ -89,14 +87,14 @@ fn choose(arguments: &Arguments) -> Result<(Target, Options, String)> {
         arguments.image.clone().context("--kubeconfig needs --image: your nodes must be able to pull it")?;
     let client = arguments.client_image.clone().context("--kubeconfig needs --client-image, too")?;
     let postgres = arguments.postgres_image.clone().context("--kubeconfig needs --postgres-image, too")?;
-    let options = Options { image, postgres: vec![("17".to_owned(), postgres)] };
+    let options = ImageNames { image, postgres: vec![("17".to_owned(), postgres)] };
     let kubeconfig = std::path::absolute(kubeconfig).context("the path of the kubeconfig")?;
     Ok((Target::Own(kubeconfig), options, client))
 }
 
 fn run_steps(
     target: &Target,
-    options: &Options,
+    options: &ImageNames,
     client_image: &str,
     leftovers: &mut Leftovers,
 ) -> Result<()> {
@@ -105,7 +103,7 @@ fn run_steps(
     }
     leftovers.note_chart()?;
     deploy::run(target, options)?;
-    namespace(target, leftovers)?;
+    recreate_namespace(target, leftovers)?;
 
     print_step("kubectl apply -f examples/minimal.yaml");
     let applied = Instant::now();
@@ -120,11 +118,9 @@ fn run_steps(
 
     print_step(&format!("kubectl delete pod {} --force --grace-period=0", before.name));
     let since = client::now();
-    let force = ["delete", "pod", "--namespace", NAMESPACE, "--force", "--grace-period=0", "--wait=false"];
-    let mut delete = target.kubectl(force)?;
-    command::output(delete.arg(&before.name))?;
+    kubectl(target, ["delete", "pod", &before.name, "--force", "--grace-period=0", "--wait=false"])?;
     let after = await_members(target, Some(&before)).context("three members again")?;
-    // The gaps are read only now that there is another primary: before the old one is dead, there is no gap.
+    // Read the gaps only after the failover: while the old primary still runs, the client sees no gap.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
     println!("\nRoles after:\n{}", roles(target)?);
@@ -141,19 +137,11 @@ struct PrimaryPod {
     uid: String,
 }
 
-/// Waits until three ready members are labelled, and the primary is a different pod than `former`.
+/// Waits until three members are ready and labeled, and the primary is a different pod than `former`.
 fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<PrimaryPod> {
     until(|| {
-        let mut get = target.kubectl([
-            "get",
-            "pods",
-            "--namespace",
-            NAMESPACE,
-            "--output=json",
-            "--selector",
-            MEMBERS,
-        ])?;
-        let pods: Value = serde_json::from_str(&command::output(&mut get)?).context("reading the pods")?;
+        let get = ["get", "pods", "--output=json", "--selector", MEMBER_SELECTOR];
+        let pods: Value = serde_json::from_str(&kubectl(target, get)?).context("reading the pods")?;
         let pods = pods["items"].as_array().cloned().unwrap_or_default();
         let text = |pod: &Value, pointer: &str| {
             pod.pointer(pointer).and_then(Value::as_str).unwrap_or("-").to_owned()
@@ -172,13 +160,13 @@ fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<Primary
                 format!("{} {} {state}", text(pod, "/metadata/name"), text(pod, "/metadata/labels/role"))
             })
             .collect();
-        let whole = pods.iter().filter(ready).count() == 3 && role("master") == 1 && role("replica") == 2;
+        let complete = pods.iter().filter(ready).count() == 3 && role("master") == 1 && role("replica") == 2;
         let primary = pods
             .iter()
             .find(|pod| text(pod, "/metadata/labels/role") == "master")
             .map(|pod| PrimaryPod { name: text(pod, "/metadata/name"), uid: text(pod, "/metadata/uid") });
         match primary {
-            Some(primary) if whole && former.is_none_or(|former| former.uid != primary.uid) => {
+            Some(primary) if complete && former.is_none_or(|former| former.uid != primary.uid) => {
                 Ok(Ok(primary))
             }
             _ => Ok(Err(seen.join(", "))),
@@ -187,12 +175,16 @@ fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<Primary
 }
 
 fn roles(target: &Target) -> Result<String> {
-    let get = ["get", "pods", "--namespace", NAMESPACE, "--selector", MEMBERS, "--label-columns", "role"];
-    command::output(&mut target.kubectl(get)?)
+    kubectl(target, ["get", "pods", "--selector", MEMBER_SELECTOR, "--label-columns", "role"])
 }
 
-/// Makes the namespace, after removing that of an earlier demonstration.
-fn namespace(target: &Target, leftovers: &mut Leftovers) -> Result<()> {
+/// Runs `kubectl` in the demonstration's namespace and returns its output.
+fn kubectl<const N: usize>(target: &Target, arguments: [&str; N]) -> Result<String> {
+    command::output(target.kubectl(arguments)?.args(["--namespace", NAMESPACE]))
+}
+
+/// Creates the namespace, after removing one that an earlier demonstration has left.
+fn recreate_namespace(target: &Target, leftovers: &mut Leftovers) -> Result<()> {
     remove_namespace(target)?;
     let manifest = json!({
         "apiVersion": "v1", "kind": "Namespace",
@@ -204,37 +196,19 @@ fn namespace(target: &Target, leftovers: &mut Leftovers) -> Result<()> {
 }
 
 fn remove_namespace(target: &Target) -> Result<()> {
-    let exists =
-        target.kubectl(["get", "namespace", NAMESPACE])?.stdout(Stdio::null()).stderr(Stdio::null()).status();
-    if !exists.context("asking for the namespace")?.success() {
+    if !command::succeeds(&mut target.kubectl(["get", "namespace", NAMESPACE])?)? {
         return Ok(());
     }
     let patch = r#"{"spec":{"deletionPolicy":"Delete"}}"#;
     let kind = "postgrescluster";
     // Ignore errors: the cluster or its CRD may be gone already.
-    let _ = command::output(&mut target.kubectl([
-        "patch",
-        kind,
-        CLUSTER,
-        "--namespace",
-        NAMESPACE,
-        "--type=merge",
-        "--patch",
-        patch,
-    ])?);
-    let _ = command::output(&mut target.kubectl([
-        "delete",
-        kind,
-        "--all",
-        "--namespace",
-        NAMESPACE,
-        "--timeout=120s",
-    ])?);
+    let _ = kubectl(target, ["patch", kind, CLUSTER, "--type=merge", "--patch", patch]);
+    let _ = kubectl(target, ["delete", kind, "--all", "--timeout=120s"]);
     let delete = target.kubectl(["delete", "namespace", NAMESPACE, "--timeout=180s"])?;
     command::run("remove the namespace of an earlier demonstration", delete)
 }
 
-/// What must be removed when a step fails on a cluster that was there before.
+/// The objects to remove when a step fails on a Kubernetes cluster that this command did not start.
 struct Leftovers {
     target: Target,
     chart: bool,
@@ -242,12 +216,16 @@ struct Leftovers {
 }
 
 impl Leftovers {
-    /// Notes whether the chart is not installed yet and therefore ours to remove.
+    /// Marks the chart for removal unless it was installed before the demonstration.
     fn note_chart(&mut self) -> Result<()> {
         let mut status = self.target.helm(["status", deploy::RELEASE, "--namespace", deploy::NAMESPACE])?;
-        let status = status.stdout(Stdio::null()).stderr(Stdio::null()).status();
-        self.chart = !status.context("asking for the chart")?.success();
+        self.chart = !command::succeeds(&mut status)?;
         Ok(())
+    }
+
+    fn uninstall_chart(&self) -> Result<()> {
+        let mut helm = self.target.helm(["uninstall", deploy::RELEASE, "--ignore-not-found"])?;
+        command::output(helm.args(["--namespace", deploy::NAMESPACE])).map(drop)
     }
 
     fn remove(&self) {
@@ -256,14 +234,7 @@ impl Leftovers {
             outcomes.push(remove_namespace(&self.target));
         }
         if self.chart {
-            let uninstall = self.target.helm([
-                "uninstall",
-                deploy::RELEASE,
-                "--ignore-not-found",
-                "--namespace",
-                deploy::NAMESPACE,
-            ]);
-            outcomes.push(uninstall.and_then(|mut helm| command::output(&mut helm).map(drop)));
+            outcomes.push(self.uninstall_chart());
         }
         for error in outcomes.into_iter().filter_map(Result::err) {
             eprintln!("error: removing what was started: {error:#}");
@@ -288,17 +259,18 @@ fn print_next_steps(target: &Target) {
     }
 }
 
-/// Checks until there is a value; fails with what was seen last.
-fn until<T>(mut look: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
+/// Calls `poll` until it returns a value. Its inner error describes the current state for the timeout
+/// message.
+fn until<T>(mut poll: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
     let started = Instant::now();
     loop {
-        let seen = match look() {
+        let seen = match poll() {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(seen)) => seen,
             Err(error) => format!("{error:#}"),
         };
-        if started.elapsed() > BOUND {
-            bail!("not within {} s; last seen: {seen}", BOUND.as_secs());
+        if started.elapsed() > WAIT_TIMEOUT {
+            bail!("not within {} s; last seen: {seen}", WAIT_TIMEOUT.as_secs());
         }
         thread::sleep(Duration::from_millis(200));
     }

@@ -1,4 +1,4 @@
-//! Installs the charts of this tree, as a user would, on the rig or on a cluster of one's own.
+//! Installs the charts of this checkout with Helm, on the rig or on the user's own Kubernetes cluster.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -11,9 +11,9 @@ use crate::{checkout, command, images};
 pub(crate) const CHARTS: [&str; 2] = ["matriarch-crds", "matriarch-operator"];
 /// The operator's chart, which includes the chart of the CRDs.
 const OPERATOR: &str = "matriarch-operator";
-/// The release's name, as the chart's own instructions have it.
+/// The name of the Helm release, the same as in the chart's instructions.
 pub(crate) const RELEASE: &str = "matriarch";
-/// Where the operator runs.
+/// The operator's namespace.
 pub(crate) const NAMESPACE: &str = "matriarch";
 
 /// The Kubernetes cluster to install on.
@@ -48,16 +48,15 @@ impl Target {
     }
 }
 
-/// What is installed.
 #[derive(Clone, Debug)]
-pub(crate) struct Options {
+pub(crate) struct ImageNames {
     /// Image of the operator and the agent, with its tag or its digest.
     pub(crate) image: String,
     /// Images of PostgreSQL by major version.
     pub(crate) postgres: Vec<(String, String)>,
 }
 
-impl Default for Options {
+impl Default for ImageNames {
     fn default() -> Self {
         Self { image: "rig.test/matriarch:dev".to_owned(), postgres: images::references() }
     }
@@ -68,33 +67,29 @@ impl Default for Options {
 pub(crate) struct Arguments {}
 
 pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
-    run(&Target::Rig, &Options::default())?;
+    run(&Target::Rig, &ImageNames::default())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Installs or upgrades the operator and its CRDs, and waits until it is ready.
 ///
-/// CRDs from another installation are left alone, because removing or adopting them could delete foreign clusters.
-pub(crate) fn run(target: &Target, options: &Options) -> Result<()> {
+/// CRDs from another installation are left alone, because removing or adopting them could delete the clusters
+/// of that installation.
+pub(crate) fn run(target: &Target, options: &ImageNames) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
     std::fs::write(values.path(), values_of(options).to_string()).context("writing the chart's values")?;
     let mut helm = target.helm(["upgrade", "--install", RELEASE])?;
     helm.arg(checkout::root().join("charts").join(OPERATOR));
     helm.args(["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", "180s", "--values"]);
-    command::run("helm upgrade --install matriarch", {
-        helm.arg(values.path());
-        helm
-    })?;
-    // The tag is the same after every build, so an annotation must make the Deployment restart its pods.
-    let restart =
-        ["rollout", "restart", "deployment", "--selector", "app.kubernetes.io/name=matriarch-operator"];
-    let mut restart = target.kubectl(restart)?;
-    command::output(restart.args(["--namespace", NAMESPACE])).context("restarting the operator")?;
-    let status =
-        ["rollout", "status", "deployment", "--selector", "app.kubernetes.io/name=matriarch-operator"];
-    let mut status = target.kubectl(status)?;
-    status.args(["--namespace", NAMESPACE, "--timeout", "120s"]);
+    helm.arg(values.path());
+    command::run("helm upgrade --install matriarch", helm)?;
+    // The tag is the same after every build, so the Deployment would not restart its pods by itself.
+    let operator = ["--selector", "app.kubernetes.io/name=matriarch-operator", "--namespace", NAMESPACE];
+    let mut restart = target.kubectl(["rollout", "restart", "deployment"])?;
+    command::output(restart.args(operator)).context("restarting the operator")?;
+    let mut status = target.kubectl(["rollout", "status", "deployment"])?;
+    status.args(operator).args(["--timeout", "120s"]);
     command::run("wait for the operator", status)
 }
 
@@ -113,13 +108,12 @@ fn refuse_foreign_definitions(target: &Target) -> Result<()> {
     }
     let clusters = command::output(&mut target.kubectl(["get", "postgresclusters", "--all-namespaces"])?)?;
     bail!(
-        "{NAME} was installed by somebody else and is left as it is; deleting it would delete every cluster.\n\
-         Clusters that rest on it:\n{clusters}"
+        "{NAME} belongs to another installation and is left alone, because deleting it would delete every cluster.\n\
+         Clusters that use it:\n{clusters}"
     )
 }
 
-/// The values of the operator's chart.
-fn values_of(options: &Options) -> Value {
+fn values_of(options: &ImageNames) -> Value {
     let (named, digest) = options.image.split_once('@').unwrap_or((&options.image, ""));
     // A colon with a slash after it starts the port of a registry, not a tag.
     let tagged = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
@@ -133,7 +127,8 @@ fn values_of(options: &Options) -> Value {
     })
 }
 
-/// Ways to render a chart that must all work: a name and arguments.
+/// Returns a name and Helm arguments for each way to render a chart: with its defaults, and with each file in
+/// its `ci` directory.
 pub(crate) fn variants(chart: &str) -> Result<Vec<(String, Vec<std::ffi::OsString>)>> {
     let mut variants = vec![("as it is".to_owned(), Vec::new())];
     let directory = checkout::root().join("charts").join(chart).join("ci");
@@ -159,7 +154,7 @@ mod tests {
             ("x:5000/matriarch@sha256:5e", "x:5000/matriarch", "latest", "sha256:5e"),
             ("x/matriarch:1@sha256:5e", "x/matriarch", "1", "sha256:5e"),
         ] {
-            let values = values_of(&Options { image: image.to_owned(), postgres: Vec::new() });
+            let values = values_of(&ImageNames { image: image.to_owned(), postgres: Vec::new() });
             let expected = json!({"repository": repository, "tag": tag, "digest": digest});
             for part in ["repository", "tag", "digest"] {
                 assert_eq!(values["image"][part], expected[part], "{part} of {image}");

@@ -1,5 +1,7 @@
-//! Compares the simulator's model of PostgreSQL with real servers: `cargo xtask differential --seed N` shows one
-//! sequence of operations, `--sequences 500` is the long form. `cargo xtask test postgres` runs the short one.
+//! Compares the simulator's model of PostgreSQL with real servers.
+//!
+//! `cargo xtask differential --seed N` shows one sequence of operations, and `--sequences 500` is a long run.
+//! `cargo xtask test postgres` includes a short run.
 
 use std::process::{Command, ExitCode};
 
@@ -8,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::servers::{self, Servers};
 use crate::workspace;
 
-/// Arguments go to the test as they are, for every major or for one.
+/// Runs the test on every major version or on one. Other arguments are passed on to the test.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Only this major version of PostgreSQL.
@@ -27,12 +29,11 @@ pub(crate) fn command(servers: &Servers, arguments: &[String]) -> Result<Command
     Ok(test)
 }
 
-/// Runs the test for each selected major version.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let mut well = true;
+    let mut passed = true;
     for servers in servers::ensure(|major| arguments.major.is_none_or(|only| only == major))? {
         println!("== PostgreSQL {}", servers.major);
-        well &= command(&servers, &arguments.arguments)?.status()?.success();
+        passed &= command(&servers, &arguments.arguments)?.status()?.success();
     }
-    Ok(if well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -7,15 +7,12 @@ use anyhow::Result;
 use crate::deploy::{self, Target};
 use crate::{checkout, command, workspace};
 
-/// Builds the program, loads the images of this tree into the rig, and installs the charts.
-///
-/// # Errors
-/// When one of these steps fails, for example because there is no rig.
+/// Builds the program, loads the images of this checkout into the running rig, and installs the charts.
 pub(crate) fn prepare() -> Result<Command> {
     let mut program = workspace::program("matriarch-e2e", "dev")?;
     command::run("build the images and load them", checkout::xtask(["images", "load"])?)?;
     load_image("s3")?;
-    deploy::run(&Target::Rig, &deploy::Options::default())?;
+    deploy::run(&Target::Rig, &deploy::ImageNames::default())?;
     program.env("MATRIARCH_XTASK", checkout::own_program()?).env_remove("KUBECONFIG");
     Ok(program)
 }

@@ -1,5 +1,5 @@
-//! Builds the rig's programs from Go modules that are checked in beside this crate, one module per module, so
-//! that every version is pinned by a `go.sum`. What was built once is found again by the hash of its module.
+//! Builds the rig's programs from the Go modules in `xtask/rig/go`, whose `go.sum` files pin every version.
+//! The results are cached by the hash of each module.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -11,13 +11,20 @@ use serde::{Deserialize, Serialize};
 use crate::cache::{Cache, Key};
 use crate::{command, conda};
 
-/// The version that is checked in; every other one is resolved when it is asked for.
+/// The version whose Go module is checked in. The module of any other version is resolved at build time.
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
-/// The directories of everything that was built.
+const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[
+    ("containerd", "github.com/containerd/containerd/v2/cmd/containerd"),
+    ("containerd-shim-runc-v2", "github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2"),
+    ("ctr", "github.com/containerd/containerd/v2/cmd/ctr"),
+];
+
+/// The paths of the built programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Programs {
-    /// `kube`: all of Kubernetes, `kubectl` and the provisioner, by first argument.
+pub(crate) struct RigPrograms {
+    /// One executable for all of Kubernetes, `kubectl` and the provisioner. Its first argument selects the
+    /// program.
     pub(crate) kube: PathBuf,
     pub(crate) etcd: PathBuf,
     /// The directory of `containerd`, `containerd-shim-runc-v2` and `ctr`.
@@ -26,7 +33,6 @@ pub(crate) struct Programs {
     pub(crate) coredns: PathBuf,
 }
 
-/// One Go module and the programs that come out of it.
 struct GoModule {
     name: &'static str,
     files: Vec<(&'static str, String)>,
@@ -42,8 +48,8 @@ macro_rules! module {
     };
 }
 
-impl Programs {
-    /// Builds what is missing, one module after the other, since each build uses all processors.
+impl RigPrograms {
+    /// Builds the missing programs. Modules are built one at a time, because each build uses all processors.
     pub(crate) fn ensure(cache: &Cache, kubernetes: &str) -> Result<Self> {
         let toolchain = toolchain()?;
         let build = |module: &GoModule| module.ensure(cache, &toolchain);
@@ -52,72 +58,39 @@ impl Programs {
         } else {
             build(&kube(kubernetes)?)?.join("kube")
         };
-        let etcd = build(&GoModule {
-            name: "etcd",
-            files: module!("etcd", "go.mod", "go.sum", "main.go"),
-            programs: &[("etcd", ".")],
-            tags: "",
-            linker_flags: "-s -w".to_owned(),
-        })?;
+        let files = module!("etcd", "go.mod", "go.sum", "main.go");
+        let etcd = build(&GoModule::new("etcd", files, &[("etcd", ".")]))?;
+        let files = module!("containerd", "go.mod", "go.sum");
         let containerd = build(&GoModule {
-            name: "containerd",
-            files: module!("containerd", "go.mod", "go.sum"),
-            programs: &[
-                ("containerd", "github.com/containerd/containerd/v2/cmd/containerd"),
-                (
-                    "containerd-shim-runc-v2",
-                    "github.com/containerd/containerd/v2/cmd/containerd-shim-runc-v2",
-                ),
-                ("ctr", "github.com/containerd/containerd/v2/cmd/ctr"),
-            ],
             tags: "no_btrfs,no_zfs,no_devmapper",
-            linker_flags: "-s -w".to_owned(),
+            ..GoModule::new("containerd", files, CONTAINERD_PROGRAMS)
         })?;
         let helm = helm(cache)?;
-        let coredns = build(&GoModule {
-            name: "coredns",
-            files: module!("coredns", "go.mod", "go.sum", "main.go"),
-            programs: &[("coredns", ".")],
-            tags: "",
-            linker_flags: "-s -w".to_owned(),
-        })?;
+        let files = module!("coredns", "go.mod", "go.sum", "main.go");
+        let coredns = build(&GoModule::new("coredns", files, &[("coredns", ".")]))?;
         Ok(Self { kube, etcd: etcd.join("etcd"), containerd, helm, coredns: coredns.join("coredns") })
     }
 }
 
-/// Helm alone, which renders charts without a cluster.
+/// Builds only Helm, which can render charts without a cluster.
 pub(crate) fn helm(cache: &Cache) -> Result<PathBuf> {
-    let module = GoModule {
-        name: "helm",
-        files: module!("helm", "go.mod", "go.sum"),
-        programs: &[("helm", "helm.sh/helm/v4/cmd/helm")],
-        tags: "",
-        linker_flags: "-s -w".to_owned(),
-    };
+    let files = module!("helm", "go.mod", "go.sum");
+    let module = GoModule::new("helm", files, &[("helm", "helm.sh/helm/v4/cmd/helm")]);
     Ok(module.ensure(cache, &toolchain()?)?.join("helm"))
 }
 
 /// An S3 server that keeps objects as files, for the tests of backups.
 pub(crate) fn s3_server(cache: &Cache) -> Result<PathBuf> {
-    let module = GoModule {
-        name: "versitygw",
-        files: module!("versitygw", "go.mod", "go.sum"),
-        programs: &[("versitygw", "github.com/versity/versitygw/cmd/versitygw")],
-        tags: "",
-        linker_flags: "-s -w".to_owned(),
-    };
+    let files = module!("versitygw", "go.mod", "go.sum");
+    let module =
+        GoModule::new("versitygw", files, &[("versitygw", "github.com/versity/versitygw/cmd/versitygw")]);
     Ok(module.ensure(cache, &toolchain()?)?.join("versitygw"))
 }
 
 /// An emulator of Google Cloud Storage, for the tests of backups.
 pub(crate) fn gcs_server(cache: &Cache) -> Result<PathBuf> {
-    let module = GoModule {
-        name: "gcs",
-        files: module!("gcs", "go.mod", "go.sum", "main.go"),
-        programs: &[("gcs", ".")],
-        tags: "disable_grpc_modules",
-        linker_flags: "-s -w".to_owned(),
-    };
+    let files = module!("gcs", "go.mod", "go.sum", "main.go");
+    let module = GoModule { tags: "disable_grpc_modules", ..GoModule::new("gcs", files, &[("gcs", ".")]) };
     Ok(module.ensure(cache, &toolchain()?)?.join("gcs"))
 }
 
@@ -127,8 +100,8 @@ fn toolchain() -> Result<String> {
     Ok(version.trim().to_owned())
 }
 
-/// Kubernetes of any version: the checked-in module for the pinned one, otherwise the same module with the
-/// version's own list of staging modules, resolved when it is built.
+/// Returns the module for a version of Kubernetes. For a version other than [`KUBERNETES`], it has no
+/// `go.sum` and only a stub `go.mod`, which [`resolve`] completes.
 fn kube(version: &str) -> Result<GoModule> {
     let [major, minor, _patch] = version.split('.').collect::<Vec<_>>()[..] else {
         bail!("a Kubernetes version looks like {KUBERNETES}, not like {version}");
@@ -140,7 +113,8 @@ fn kube(version: &str) -> Result<GoModule> {
         files.push(("go.mod", format!("module rig.test/kube\n\n// Kubernetes {version}\n")));
     }
     let mut linker_flags = "-s -w".to_owned();
-    // Without these the server calls itself v0.0.0, and Helm refuses charts by their kubeVersion.
+    // Without these variables, the server reports v0.0.0, and Helm refuses charts because of their
+    // `kubeVersion`.
     for package in ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"] {
         for (variable, value) in
             [("gitVersion", format!("v{version}")), ("gitMajor", major.into()), ("gitMinor", minor.into())]
@@ -152,6 +126,14 @@ fn kube(version: &str) -> Result<GoModule> {
 }
 
 impl GoModule {
+    fn new(
+        name: &'static str,
+        files: Vec<(&'static str, String)>,
+        programs: &'static [(&'static str, &'static str)],
+    ) -> Self {
+        Self { name, files, programs, tags: "", linker_flags: "-s -w".to_owned() }
+    }
+
     fn ensure(&self, cache: &Cache, toolchain: &str) -> Result<PathBuf> {
         let mut key = Key::new("go 1").with(toolchain).with(self.tags).with(&self.linker_flags);
         for (name, text) in &self.files {

@@ -1,5 +1,5 @@
-//! Container images without a container engine and without a registry: archives by content, kept in the cache,
-//! loaded into the nodes of the rig.
+//! Builds container images as cached archives and loads them into the nodes of the rig. Needs neither a
+//! container engine nor a registry.
 
 mod archive;
 pub(crate) mod clock;
@@ -22,54 +22,54 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::cache::{Cache, Key};
 use crate::{command, packages, rig};
-use archive::{Config, Layer};
+use archive::Config;
 use product::PRODUCTS;
 pub(crate) use product::programs;
 
-/// The image that holds a pod's namespaces.
+/// The image of the container that holds a pod's namespaces.
 pub(crate) const PAUSE: &str = "rig.test/pause:1";
 
-/// Which images, and where to.
+/// Selects the images to build, and where to put them.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    action: Option<Action>,
-    /// Put the archives into this directory, too, each of our own programs with a bill of materials.
+    action: Option<ImagesCommand>,
+    /// Also put the archives into this directory. The images of our own programs come with a bill of
+    /// materials.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// How to compile the product: a profile of cargo.
+    /// The cargo profile with which the product is compiled.
     #[arg(long, default_value = "release", global = true)]
     profile: String,
     /// Only images whose name contains this.
     #[arg(long, global = true)]
     only: Option<String>,
-    /// Nothing of these, but an image that only a benchmark or a long test needs.
+    /// Instead of the usual images, build one that only a benchmark or a long test needs.
     #[arg(long, global = true, value_enum, conflicts_with = "only")]
     extra: Option<Extra>,
 }
 
-/// An image that is made when somebody asks for it.
+/// An image that is built only on request.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Extra {
-    /// Patroni, the newest, with the same PostgreSQL as ours: a product to compare with.
+    /// The newest Patroni with the same PostgreSQL as our members, for comparison.
     Patroni,
     /// PostgreSQL with a wall clock that can be stepped.
     Clock,
-    /// A program for every driver that the connection Secret must work with.
+    /// A program forevery driver that the connection Secret must work with.
     Drivers,
-    /// A server for backups.
+    /// An S3 server for backups.
     S3,
     /// Emulators of Azure Blob Storage and Google Cloud Storage.
     Clouds,
 }
 
 #[derive(clap::Subcommand)]
-enum Action {
-    /// Build what comes from this tree and load it into every running node of the rig.
+enum ImagesCommand {
+    /// Build the images of this checkout and load them into every running node of the rig.
     Load,
 }
 
-/// Makes images.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let cache = Cache::open()?;
     packages::ensure_installed()?;
@@ -93,7 +93,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         None => {}
     }
     match arguments.action {
-        Some(Action::Load) => {
+        Some(ImagesCommand::Load) => {
             let archives: Vec<PathBuf> = images.iter().map(|(_, archive)| archive.clone()).collect();
             rig::load_images(&cache, &archives)?;
         }
@@ -116,7 +116,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether no image has an older PostgreSQL, or none a newer one.
+/// Whether this is the oldest or the newest major version that has an image.
 pub(crate) fn is_oldest_or_newest(major: u8) -> bool {
     let ends = [debian::MAJORS.first(), debian::MAJORS.last()];
     ends.into_iter().flatten().any(|end| end.major() == major)
@@ -127,14 +127,14 @@ pub(crate) fn references() -> Vec<(String, String)> {
     debian::MAJORS.iter().map(|postgres| (postgres.major().to_string(), postgres.reference())).collect()
 }
 
-/// The archives that every node of the rig has from its birth.
+/// Returns the archives that every node of the rig starts with.
 pub(crate) fn base(cache: &Cache) -> Result<Vec<PathBuf>> {
     let postgres = postgres(cache, |_| true)?.into_iter().map(|(_, archive)| archive);
     Ok(std::iter::once(pause(cache)?).chain(postgres).collect())
 }
 
-/// The archives of the PostgreSQL images of these major versions, oldest first. Missing ones are made at the same time, since
-/// each waits for the network more than it computes.
+/// Returns the archives of the wanted PostgreSQL images, oldest first. Missing images are built concurrently,
+/// because a build mostly waits for the network.
 pub(crate) fn postgres(cache: &Cache, wanted: impl Fn(u8) -> bool) -> Result<Vec<(u8, PathBuf)>> {
     thread::scope(|scope| {
         let wanted = debian::MAJORS.iter().filter(|postgres| wanted(postgres.major()));
@@ -155,15 +155,11 @@ fn pause(cache: &Cache) -> Result<PathBuf> {
         let (source, program) = (scratch.path().join("pause.c"), scratch.path().join("pause"));
         std::fs::write(&source, SOURCE).context("writing a program")?;
         command::output(Command::new("gcc").args(["-static", "-O2", "-s", "-o"]).arg(&program).arg(&source))?;
-        let layer = scratch.path().join("layer.tar");
-        let mut tar = Layer::create(&layer)?;
-        tar.program("pause", &program)?;
-        tar.finish()?;
-        archive::write(PAUSE, &config, &layer, path)
+        archive::write_with_layer(cache, PAUSE, &config, path, |tar| tar.program("pause", &program))
     })
 }
 
-/// Puts an archive into a directory under a name without its hash, and the bill of materials beside it if it has one.
+/// Puts an archive and its bill of materials, if any, into a directory, without the hash in their names.
 fn publish(archive: &Path, directory: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     let stem = archive.file_stem().unwrap_or_default().to_string_lossy();

@@ -1,6 +1,6 @@
-//! Sets up, builds, tests and shows everything: `cargo xtask help`.
+//! Builds, tests, benchmarks and demonstrates the product. See `cargo xtask help`.
 //!
-//! Each command is a module of its own with its own arguments; [`task`] only chooses.
+//! Each subcommand has a module with its arguments, and [`task`] dispatches to it.
 
 mod bench;
 mod cache;
@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
-    task::Task::parse().run().unwrap_or_else(|error| {
+    task::Xtask::parse().run().unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
     })

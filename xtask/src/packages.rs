@@ -1,5 +1,4 @@
-//! The Debian packages that the rig and the images need. Missing ones are installed, present ones are left
-//! as they are.
+//! Installs missing Debian packages that the rig and the images need. Installed packages are not upgraded.
 
 use std::process::Command;
 
@@ -25,7 +24,8 @@ const NEEDED: [&str; 14] = [
     "util-linux",
 ];
 
-/// Installs what is missing. Needs root, as does everything that follows.
+/// Installs the packages in [`NEEDED`]. Fails without root, which building images and running the rig need
+/// too.
 pub(crate) fn ensure_installed() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
@@ -53,9 +53,9 @@ fn installed(package: &str) -> bool {
     command::output(&mut query).is_ok_and(|status| status == "installed")
 }
 
-/// Installs a package unless its program is there, wherever it came from.
+/// Installs `package` unless `program` is already available from any source.
 pub(crate) fn provide(program: &str, package: &str) -> Result<()> {
-    if command::output(&mut command::command(program, ["--version"])).is_err() {
+    if !command::is_installed(program) {
         install(&[package])?;
     }
     Ok(())

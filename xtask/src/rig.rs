@@ -1,7 +1,8 @@
-//! A real Kubernetes with several nodes on this machine, in network namespaces that cannot reach any other network.
+//! The rig: a real Kubernetes with several nodes on this machine, in network namespaces that cannot reach any
+//! other network.
 //!
-//! `up` builds what is missing and starts the rig, `down` removes every trace of it, the other commands inspect it or
-//! cause faults. All its files are in `$MATRIARCH_CACHE/rig`.
+//! `up` builds missing programs and starts the rig, and `down` removes it completely. The other commands
+//! inspect it or inject faults. All its files are in `$MATRIARCH_CACHE/rig`.
 
 mod addresses;
 mod api_faults;
@@ -28,27 +29,27 @@ use rustix::process::Signal;
 
 use crate::cache::Cache;
 use crate::command;
-use crate::golang::Programs;
+use crate::golang::RigPrograms;
 pub(crate) use layout::CONTROLLER;
-use layout::{Layout, Node};
+use layout::{RigLayout, RigNode};
 pub(crate) use started::StartedRig;
 
 /// What to do with the rig.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    action: Action,
+    action: RigCommand,
 }
 
 #[derive(Subcommand)]
-enum Action {
-    /// Start it; builds what is missing, repairs what has died, otherwise does nothing.
-    Up(up::Wanted),
-    /// Remove it: every process, namespace, mount and control group.
+enum RigCommand {
+    /// Start the rig, or restart its dead parts. Builds missing programs and images first.
+    Up(up::UpArguments),
+    /// Remove the rig with all its processes, namespaces, mounts and control groups.
     Down,
-    /// Say how every part of it is; fails unless all is well.
+    /// Show the state of every part. Fails unless all are healthy.
     Status,
-    /// Print the variables that point other programs to it.
+    /// Print the environment variables that point kubectl and Helm to the rig.
     Env,
     /// Run kubectl as the administrator.
     Kubectl {
@@ -62,17 +63,17 @@ enum Action {
     },
     /// Run a shell, or another program, inside a node.
     Shell {
-        node: Node,
+        node: RigNode,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
-    /// Break a node or mend it.
+    /// Inject a fault into a node, or undo it.
     Node {
         #[arg(value_enum)]
         fault: NodeFault,
-        node: Node,
+        node: RigNode,
     },
-    /// Break a part of the control plane or mend it.
+    /// Inject a fault into a part of the control plane, or undo it.
     Control {
         #[arg(value_enum)]
         fault: ControlFault,
@@ -82,10 +83,10 @@ enum Action {
     /// Show the log of a component; without a name, list them.
     Logs {
         component: Option<String>,
-        /// Go on as it grows.
+        /// Keep printing as the log grows.
         #[arg(long, short)]
         follow: bool,
-        /// How many lines.
+        /// How many lines to show.
         #[arg(long, short = 'n', default_value_t = 100)]
         lines: u32,
     },
@@ -101,7 +102,7 @@ enum Action {
     },
     #[command(hide = true)]
     Boot {
-        node: Node,
+        node: RigNode,
         #[arg(long)]
         kube: PathBuf,
         #[arg(long)]
@@ -111,17 +112,17 @@ enum Action {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum NodeFault {
-    /// Pull its network cable.
+    /// Disconnect the node from the network.
     Cut,
-    /// Plug it in again.
+    /// Reconnect the node.
     Heal,
-    /// Cut its power.
+    /// Kill all processes of the node, like a power cut.
     Kill,
-    /// Boot it again.
+    /// Boot the node again.
     Start,
-    /// Stop all its pods as they stand.
+    /// Freeze all pods of the node.
     Freeze,
-    /// Let them go on.
+    /// Thaw the pods of the node.
     Thaw,
 }
 
@@ -133,13 +134,13 @@ enum ControlFault {
     Cont,
     /// SIGKILL.
     Kill,
-    /// Start what does not run.
+    /// Start every part that is not running.
     Start,
-    /// Of the API server: let every answer to a pod come two seconds late.
+    /// API server only: delay every response to a pod by two seconds.
     Slow,
-    /// Of the API server: refuse one request of three that pods send, with 409, 429 or 500.
+    /// API server only: refuse one in three requests from pods, with 409, 429 or 500.
     Fail,
-    /// Of the API server: answer pods as ever.
+    /// API server only: undo `slow` and `fail`.
     Calm,
 }
 
@@ -151,28 +152,27 @@ enum ControlPart {
     Scheduler,
 }
 
-/// Runs one command of the rig.
 pub(crate) fn run(arguments: Arguments) -> Result<ExitCode> {
     layout::check_instance()?;
-    let layout = Layout::new(Cache::open()?);
+    let layout = RigLayout::new(Cache::open()?);
     match arguments.action {
-        Action::Up(wanted) => up::run(&layout, &wanted)?,
-        Action::Down => down::run(&layout)?,
-        Action::Status => return status::run(&layout),
-        Action::Env => {
+        RigCommand::Up(wanted) => up::run(&layout, &wanted)?,
+        RigCommand::Down => down::run(&layout)?,
+        RigCommand::Status => return status::run(&layout),
+        RigCommand::Env => {
             layout.running()?;
             println!("export KUBECONFIG={}", layout.kubeconfig().display());
             println!("export PATH={}:$PATH", layout.home().join("bin").display());
         }
-        Action::Kubectl { arguments } => {
+        RigCommand::Kubectl { arguments } => {
             let mut kubectl = control::kubectl(&layout, &programs(&layout)?);
             return command::replace(kubectl.args(arguments));
         }
-        Action::Helm { arguments } => {
+        RigCommand::Helm { arguments } => {
             let mut helm = command::command(&programs(&layout)?.helm, arguments);
             return command::replace(helm.env("KUBECONFIG", layout.kubeconfig()));
         }
-        Action::Shell { node, command } => {
+        RigCommand::Shell { node, command } => {
             let mut inside = node::inside(&layout, node)?;
             let command = if command.is_empty() { vec!["bash".to_owned()] } else { command };
             inside.args(command).env("CONTAINERD_NAMESPACE", "k8s.io");
@@ -180,17 +180,17 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode> {
             inside.env("PATH", format!("{}:{path}", programs(&layout)?.containerd.display()));
             return command::replace(&mut inside);
         }
-        Action::Node { fault, node } => break_node(&layout, fault, node)?,
-        Action::Control { fault, part } => break_control(&layout, fault, part)?,
-        Action::Logs { component, follow, lines } => return logs(&layout, component, follow, lines),
-        Action::Relay { port } => match relay::run(port)? {},
-        Action::Answer { fault } => match api_faults::run(&layout, fault)? {},
-        Action::Boot { node, kube, containerd } => match boot::run(&layout, node, &kube, &containerd)? {},
+        RigCommand::Node { fault, node } => break_node(&layout, fault, node)?,
+        RigCommand::Control { fault, part } => break_control(&layout, fault, part)?,
+        RigCommand::Logs { component, follow, lines } => return logs(&layout, component, follow, lines),
+        RigCommand::Relay { port } => match relay::run(port)? {},
+        RigCommand::Answer { fault } => match api_faults::run(&layout, fault)? {},
+        RigCommand::Boot { node, kube, containerd } => match boot::run(&layout, node, &kube, &containerd)? {},
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn break_control(layout: &Layout, fault: ControlFault, part: ControlPart) -> Result<()> {
+fn break_control(layout: &RigLayout, fault: ControlFault, part: ControlPart) -> Result<()> {
     let setup = layout.running()?;
     let signal = match fault {
         ControlFault::Stop => Signal::STOP,
@@ -198,7 +198,7 @@ fn break_control(layout: &Layout, fault: ControlFault, part: ControlPart) -> Res
         ControlFault::Kill => Signal::KILL,
         ControlFault::Start => return control::ensure(layout, &setup),
         ControlFault::Slow | ControlFault::Fail | ControlFault::Calm => {
-            ensure!(matches!(part, ControlPart::Apiserver), "only the API server answers anybody");
+            ensure!(matches!(part, ControlPart::Apiserver), "this fault applies only to the API server");
             return match fault {
                 ControlFault::Slow => api_faults::inject(layout, api_faults::ApiFault::Slow),
                 ControlFault::Fail => api_faults::inject(layout, api_faults::ApiFault::Failing),
@@ -208,14 +208,13 @@ fn break_control(layout: &Layout, fault: ControlFault, part: ControlPart) -> Res
     };
     let part = part.to_possible_value().context("a part without a name")?;
     let name = part.get_name();
-    let process = process::recorded(layout, name).filter(|process| process.alive());
-    process.with_context(|| format!("{name} does not run"))?.signal(signal);
+    process::running(layout, name).with_context(|| format!("{name} does not run"))?.signal(signal);
     Ok(())
 }
 
 /// Loads archives into every running node.
 pub(crate) fn load_images(cache: &Cache, archives: &[PathBuf]) -> Result<()> {
-    let layout = Layout::new(cache.clone());
+    let layout = RigLayout::new(cache.clone());
     let setup = layout.running()?;
     let ctr = programs(&layout)?.containerd.join("ctr");
     std::thread::scope(|scope| {
@@ -239,7 +238,7 @@ pub(crate) fn load_images(cache: &Cache, archives: &[PathBuf]) -> Result<()> {
     })
 }
 
-fn break_node(layout: &Layout, fault: NodeFault, node: Node) -> Result<()> {
+fn break_node(layout: &RigLayout, fault: NodeFault, node: RigNode) -> Result<()> {
     let setup = layout.running()?;
     ensure!(node.0 <= setup.nodes, "there is no {}; the rig has {} nodes", node.name(), setup.nodes);
     match fault {
@@ -250,16 +249,16 @@ fn break_node(layout: &Layout, fault: NodeFault, node: Node) -> Result<()> {
             let _lock = down::lock(layout)?;
             node::start(layout, &setup, node)
         }
-        NodeFault::Freeze => node::freeze(node, true),
-        NodeFault::Thaw => node::freeze(node, false),
+        NodeFault::Freeze => cgroup::freeze(&node.cgroup(), true),
+        NodeFault::Thaw => cgroup::freeze(&node.cgroup(), false),
     }
 }
 
-fn programs(layout: &Layout) -> Result<Programs> {
+fn programs(layout: &RigLayout) -> Result<RigPrograms> {
     Ok(layout.running()?.programs)
 }
 
-fn logs(layout: &Layout, component: Option<String>, follow: bool, lines: u32) -> Result<ExitCode> {
+fn logs(layout: &RigLayout, component: Option<String>, follow: bool, lines: u32) -> Result<ExitCode> {
     let live = layout.path("log");
     let directory = if live.exists() { live } else { layout.home().join("last-log") };
     let Some(component) = component else {

@@ -1,7 +1,8 @@
-//! Writes the tables of rights in `docs/security.md`: the rendered RBAC rules of the operator and of members, each with
-//! its reason.
+//! Writes the tables of rights in `docs/security.md`: the rendered RBAC rules of the operator and of members,
+//! each with its reason.
 //!
-//! A rule without a reason is an error, and so is a reason without a rule, so every change of rights is explained.
+//! A rule without a reason is an error, and so is a reason without a rule, so every change of rights is
+//! explained.
 
 mod reasons;
 
@@ -13,14 +14,14 @@ use serde::Deserialize;
 
 use crate::cache::Cache;
 use crate::{checkout, command, golang, workspace};
-use reasons::{MEMBER, OPERATOR, Reason};
+use reasons::{Justification, MEMBER, OPERATOR};
 
 const PAGE: &str = "docs/security.md";
 
 /// Writes the tables of rights in `docs/security.md`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Changes nothing; fails when the page is not up to date.
+    /// Change nothing, and fail if the page is out of date.
     #[arg(long)]
     check: bool,
 }
@@ -28,7 +29,7 @@ pub(crate) struct Arguments {
 /// One rule of a Role.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Rule {
+struct RbacRule {
     resources: Vec<String>,
     #[serde(default)]
     resource_names: Vec<String>,
@@ -37,39 +38,40 @@ struct Rule {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let path = checkout::root().join(PAGE);
-    let there = std::fs::read_to_string(&path).with_context(|| format!("reading {PAGE}"))?;
-    let page = replace_table(&there, "members", &table(&member_rules()?, MEMBER)?)?;
+    let current = std::fs::read_to_string(&path).with_context(|| format!("reading {PAGE}"))?;
+    let page = replace_table(&current, "members", &table(&member_rules()?, MEMBER)?)?;
     let page = replace_table(&page, "the operator", &table(&operator_rules()?, OPERATOR)?)?;
     if arguments.check {
-        ensure!(page == there, "{PAGE} does not show the rights as they are; run `cargo xtask rights`");
-    } else if page != there {
+        ensure!(page == current, "{PAGE} does not show the rights as they are; run `cargo xtask rights`");
+    } else if page != current {
         std::fs::write(&path, page).with_context(|| format!("writing {PAGE}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The Role that the operator makes for the members of a cluster.
-fn member_rules() -> Result<Vec<Rule>> {
+fn member_rules() -> Result<Vec<RbacRule>> {
     let text =
         command::output(&mut workspace::example("member_role")?).context("rendering the members' Role")?;
     serde_json::from_str(&text).context("reading the members' Role")
 }
 
-/// The rules that the chart binds to the operator's ServiceAccount: the ClusterRole, and the Role for leader election.
-fn operator_rules() -> Result<Vec<Rule>> {
+/// The rules that the chart binds to the operator's ServiceAccount: the ClusterRole, and the Role for leader
+/// election.
+fn operator_rules() -> Result<Vec<RbacRule>> {
     let helm = golang::helm(&Cache::open()?)?;
     let mut template = command::command(&helm, ["template", "matriarch-operator"]);
     let rendered = command::output(template.arg(checkout::root().join("charts/matriarch-operator")))?;
     rules_of(&rendered)
 }
 
-fn rules_of(rendered: &str) -> Result<Vec<Rule>> {
+fn rules_of(rendered: &str) -> Result<Vec<RbacRule>> {
     #[derive(Deserialize)]
     struct Object {
         kind: String,
         metadata: Metadata,
         #[serde(default)]
-        rules: Vec<Rule>,
+        rules: Vec<RbacRule>,
     }
     #[derive(Deserialize)]
     struct Metadata {
@@ -82,7 +84,7 @@ fn rules_of(rendered: &str) -> Result<Vec<Rule>> {
         .filter(|text| text.contains("\nkind: Role\n") || text.contains("\nkind: ClusterRole\n"))
     {
         let object: Object = serde_yaml::from_str(text).context("reading a rendered Role")?;
-        // Aggregated roles only extend the roles of users.
+        // Aggregated roles extend the roles of users and grant the operator nothing.
         let aggregated = object.metadata.labels.keys().any(|key| key.contains("/aggregate-to-"));
         if ["Role", "ClusterRole"].contains(&object.kind.as_str()) && !aggregated {
             rules.extend(object.rules);
@@ -91,8 +93,8 @@ fn rules_of(rendered: &str) -> Result<Vec<Rule>> {
     Ok(rules)
 }
 
-/// One row for each rule.
-fn table(rules: &[Rule], reasons: &[Reason]) -> Result<String> {
+/// Formats a Markdown table with one row per rule.
+fn table(rules: &[RbacRule], reasons: &[Justification]) -> Result<String> {
     let mut out =
         String::from("| resources | verbs | names | why | what else limits it |\n|---|---|---|---|---|\n");
     let code = |all: &[String]| {
@@ -101,9 +103,9 @@ fn table(rules: &[Rule], reasons: &[Reason]) -> Result<String> {
     };
     let mut used = Vec::new();
     for rule in rules {
-        let told = format!("{}: {}", rule.resources.join(", "), rule.verbs.join(", "));
-        let Some(reason) = reasons.iter().find(|reason| reason.rule == told) else {
-            bail!("nobody says why there is the right {told:?}; add it to xtask/src/rights/reasons.rs");
+        let key = format!("{}: {}", rule.resources.join(", "), rule.verbs.join(", "));
+        let Some(reason) = reasons.iter().find(|reason| reason.rule == key) else {
+            bail!("the right {key:?} has no reason; add one to xtask/src/rights/reasons.rs");
         };
         used.push(reason.rule);
         let names =
@@ -111,13 +113,13 @@ fn table(rules: &[Rule], reasons: &[Reason]) -> Result<String> {
         let (resources, verbs) = (code(&rule.resources), rule.verbs.join(", "));
         let _ = writeln!(out, "| {resources} | {verbs} | {names} | {} | {} |", reason.why, reason.limit);
     }
-    if let Some(idle) = reasons.iter().find(|reason| !used.contains(&reason.rule)) {
-        bail!("there is no right {:?} any more; remove it from xtask/src/rights/reasons.rs", idle.rule);
+    if let Some(unused) = reasons.iter().find(|reason| !used.contains(&reason.rule)) {
+        bail!("there is no right {:?} any more; remove it from xtask/src/rights/reasons.rs", unused.rule);
     }
     Ok(out)
 }
 
-/// The page with this text between the marks of a table.
+/// Replaces the text between the two marker comments of a table.
 fn replace_table(page: &str, whose: &str, table: &str) -> Result<String> {
     let begin = format!("<!-- Rights of {whose}, written by `cargo xtask rights` -->\n");
     let end = format!("<!-- End of the rights of {whose} -->");
@@ -136,19 +138,20 @@ mod tests {
                             rbac.authorization.k8s.io/aggregate-to-view: \"true\"\nrules:\n  - apiGroups: [\"\"]\n    \
                             resources: [nodes]\n    verbs: [get]\n---\nkind: Role\nmetadata:\n  name: c\nrules:\n  - \
                             apiGroups: [\"\"]\n    resources: [secrets]\n    resourceNames: [one]\n    verbs: [get, list]\n";
-    const PODS: Reason = Reason { rule: "pods: get", why: "to see them", limit: "" };
-    const SECRETS: Reason = Reason { rule: "secrets: get, list", why: "to read one", limit: "nothing" };
+    const PODS: Justification = Justification { rule: "pods: get", why: "to see them", limit: "" };
+    const SECRETS: Justification =
+        Justification { rule: "secrets: get, list", why: "to read one", limit: "nothing" };
 
     #[test]
     fn every_rule_has_a_reason_and_every_reason_a_rule() {
         let rules = rules_of(RENDERED).unwrap();
         assert_eq!(rules.len(), 2, "not what is added to the roles of users");
-        let table_of = |reasons: &[Reason]| table(&rules, reasons).map_err(|error| error.to_string());
+        let table_of = |reasons: &[Justification]| table(&rules, reasons).map_err(|error| error.to_string());
         let all = table_of(&[PODS, SECRETS]).unwrap();
         assert!(all.ends_with("| `secrets` | get, list | `one` | to read one | nothing |\n"), "{all}");
         assert!(table_of(&[PODS]).unwrap_err().contains("secrets: get, list"));
-        let idle = Reason { rule: "nodes: get", why: "", limit: "" };
-        assert!(table_of(&[PODS, SECRETS, idle]).unwrap_err().contains("nodes: get"));
+        let unused = Justification { rule: "nodes: get", why: "", limit: "" };
+        assert!(table_of(&[PODS, SECRETS, unused]).unwrap_err().contains("nodes: get"));
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! Runs tests on PostgreSQL servers of every supported major version, on a machine that has none of them.
+//! Runs tests on PostgreSQL servers of every supported major version, without installing any on the host.
 //!
-//! The servers come from root file systems that are unpacked from the images once. A test program runs *inside* one: in
-//! its own namespaces (mounts, processes, network, IPC) and as the user `postgres` of the image, since PostgreSQL
-//! refuses to run as root. When it ends, the kernel removes its processes and mounts. The packages are not changed and
-//! bring their own libraries, time zones and locales.
+//! The root file system of each image is unpacked once. A test program runs inside it, in its own mount, PID,
+//! network and IPC namespaces, so the kernel cleans up its processes and mounts when it exits. It runs as the
+//! image's user `postgres`, because PostgreSQL refuses to run as root. The servers are unmodified and use the
+//! image's libraries, time zones and locales.
 //!
-//! The test program itself is built on this machine and needs a C library that is no older in the image than here: true
-//! for Debian 12, the oldest that is supported.
+//! The test program is built on the host, so the image's C library must not be older than the host's. That
+//! holds on a Debian 12 host, because the oldest image is Debian 12 too.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -20,11 +20,11 @@ use rustix::process::{WaitOptions, pivot_root};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, images, packages};
 
-/// The number of the images' `postgres` user and group.
-const POSTGRES: u32 = 999;
+/// The UID and GID of `postgres` in the images.
+const POSTGRES_UID: u32 = 999;
 
 /// The variable that tells the tests which servers to use: directories of programs, separated as in `PATH`.
-const VARIABLE: &str = "MATRIARCH_POSTGRES";
+const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
 /// Variables that name pgBackRest's directory and an S3 server, which the tests of backups need inside.
 pub(crate) const PGBACKREST: &str = "MATRIARCH_PGBACKREST";
@@ -33,14 +33,14 @@ pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 /// Not unpacked: large files that tests do not need, and devices, which are mounted instead.
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
-/// One major's root file system.
+/// The root file system with the server programs of one major version.
 pub(crate) struct Servers {
     pub(crate) major: u8,
     root: PathBuf,
 }
 
-/// Returns the servers of the wanted majors, oldest first. Building missing images and root file systems takes a minute
-/// or two.
+/// Returns the servers of the wanted majors, oldest first. Building missing images and root file systems
+/// takes a minute or two.
 pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<Servers>> {
     packages::ensure_installed()?;
     let cache = Cache::open()?;
@@ -66,12 +66,13 @@ impl Servers {
     }
 }
 
-/// Makes pgBackRest and the S3 server available in the root file system. Returns their variables with the paths inside.
-fn bring_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
+/// Makes pgBackRest and the S3 server available in the root file system. Returns their variables with the
+/// paths inside.
+fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
         // pgBackRest runs only at this path. The mount ends with the namespace and leaves an empty directory.
-        let home = images::pgbackrest::Bundle::home();
+        let home = images::pgbackrest::PgbackrestBundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
         mount_bind_recursive(Path::new(&directory), &place).context("mounting pgBackRest")?;
@@ -84,7 +85,7 @@ fn bring_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     Ok(tools)
 }
 
-/// The only layer of an image, unpacked.
+/// Unpacks the only layer of an image into `root`.
 fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(root).with_context(|| format!("creating {}", root.display()))?;
     let mut outer = Command::new("tar");
@@ -113,12 +114,12 @@ pub(crate) struct Arguments {
     rest: Vec<String>,
 }
 
-/// Mounts what a program needs, runs it inside, and reaps orphaned processes until it has ended.
+/// Sets up the mounts, runs the program in the root file system, and reaps orphans until the program exits.
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;
-    // The root must be a mount point for `pivot_root`. After `chroot` alone no user namespace can be created, which
-    // some tests do.
+    // `pivot_root` needs a mount point. `chroot` is not enough, because it would forbid the user namespaces
+    // that some tests create.
     mount_bind_recursive(&inside.root, &inside.root).context("mounting the root file system")?;
     let below = |path: &str| inside.root.join(path);
     let plain = MountFlags::NOSUID | MountFlags::NODEV;
@@ -128,7 +129,7 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     // Use tmpfs: the servers write a lot, and these tests kill processes but never cut the power.
     mount("tmpfs", below("tmp"), "tmpfs", plain, Some(c"mode=1777")).context("mounting /tmp")?;
     fs::copy(&inside.program, below("tmp/program")).context("copying the program inside")?;
-    let tools = bring_tools(&inside.root)?;
+    let tools = provide_backup_tools(&inside.root)?;
     std::env::set_current_dir(&inside.root).context("going to the root file system")?;
     pivot_root(".", ".").context("going inside")?;
     unmount(".", UnmountFlags::DETACH).context("leaving everything else")?;
@@ -136,7 +137,7 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
 
     let directory = format!("/usr/lib/postgresql/{}/bin", inside.major);
     let mut program = Command::new("/tmp/program");
-    program.args(&inside.rest).env_clear().env(VARIABLE, directory).env("PATH", "/usr/bin:/bin");
+    program.args(&inside.rest).env_clear().env(SERVERS_VARIABLE, directory).env("PATH", "/usr/bin:/bin");
     program.envs(tools);
     for kept in ["RUST_BACKTRACE", "RUST_TEST_THREADS", "RUST_LOG", "PROPTEST_CASES", "MATRIARCH_EVERY_STEP"]
     {
@@ -144,8 +145,8 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
             program.env(kept, value);
         }
     }
-    let child = program.uid(POSTGRES).gid(POSTGRES).spawn().context("starting the program")?;
-    let child = i32::try_from(child.id()).context("a process id beyond all bounds")?;
+    let child = program.uid(POSTGRES_UID).gid(POSTGRES_UID).spawn().context("starting the program")?;
+    let child = i32::try_from(child.id()).context("a PID out of range")?;
     loop {
         let Some((pid, status)) =
             rustix::process::wait(WaitOptions::empty()).context("waiting for a process")?

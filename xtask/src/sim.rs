@@ -1,6 +1,7 @@
-//! Runs the simulator of the protocol: `cargo xtask sim --seeds 2000`, `--seed N` to see one again; with `--exhaustive`
-//! the model checker instead, with `--elector` the simulator of the generic leader election; each takes the arguments
-//! after it.
+//! Runs the protocol simulator: `cargo xtask sim --seeds 2000`, or `--seed N` to replay one run.
+//!
+//! If the first argument is `--exhaustive`, runs the model checker instead. If it is `--elector`, runs the
+//! simulator of the generic leader election. The remaining arguments are passed on.
 
 use std::process::ExitCode;
 
@@ -8,14 +9,15 @@ use anyhow::Result;
 
 use crate::{command, workspace};
 
-/// Arguments go to the simulator as they are, or to the model checker after `--exhaustive`.
+/// Arguments are passed on to the simulator, or to the model checker if the first is `--exhaustive`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
 
-/// Execs a release build of the simulator, because each seed takes thousands of decisions.
+/// Replaces this process with a release build of the simulator. A debug build would be too slow for the
+/// thousands of decisions in each seed.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (first, rest) = match arguments.arguments.split_first() {
         Some((first, rest)) if first == "--exhaustive" => ("matriarch-model", rest),

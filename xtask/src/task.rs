@@ -7,27 +7,27 @@ use clap::Parser;
 
 use crate::{bench, crd, demo, deploy, differential, images, release, rig, rights, servers, sim, test, tidy};
 
-/// Sets up, builds, tests and shows everything.
+/// Builds, tests, benchmarks and demonstrates Matriarch.
 #[derive(Parser)]
 #[command(name = "xtask", bin_name = "cargo xtask", max_term_width = 110)]
-pub(crate) enum Task {
-    /// A real Kubernetes of several nodes on this machine.
+pub(crate) enum Xtask {
+    /// Manage the rig, a real Kubernetes with several nodes on this machine.
     Rig(rig::Arguments),
-    /// Container images: PostgreSQL, the product, the test client.
+    /// Build container images of PostgreSQL, the product and the test client.
     Images(images::Arguments),
-    /// Install the charts of this tree on the rig.
+    /// Install the charts of this checkout on the rig.
     Deploy(deploy::Arguments),
-    /// Three members form, the primary dies, nothing is lost; leaves the cluster up to look at.
+    /// Start three members, kill the primary, and show that nothing is lost. Leaves the cluster running.
     Demo(demo::Arguments),
     /// Run the tests, all of them or one layer.
     Test(test::Arguments),
-    /// Measure on the rig.
+    /// Run a benchmark.
     Bench(bench::Arguments),
-    /// Check house rules that a compiler does not.
+    /// Check project rules that the compiler does not check.
     Tidy(tidy::Arguments),
     /// Write the custom resource definitions.
     Crd(crd::Arguments),
-    /// Check what changes without a commit: the chart's images of PostgreSQL are the newest minor versions.
+    /// Check that the chart's PostgreSQL images are the newest minor versions.
     Release(release::Arguments),
     /// Write the tables of rights in docs/security.md.
     Rights(rights::Arguments),
@@ -40,7 +40,7 @@ pub(crate) enum Task {
     Servers(servers::Arguments),
 }
 
-impl Task {
+impl Xtask {
     pub(crate) fn run(self) -> Result<ExitCode> {
         match self {
             Self::Rig(arguments) => rig::run(arguments),

@@ -1,6 +1,7 @@
 //! `bench overhead`: compares members with plain PostgreSQL servers, in the root file system of an image.
 //!
-//! The program is static and optimised like the product, because other builds would give misleading memory figures.
+//! The program is static and optimized like the product, because other builds would give misleading memory
+//! figures.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -14,21 +15,19 @@ use crate::{checkout, images, servers};
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Arguments {
-    /// Where the JSON lines are appended.
+    /// The file to which the results are appended as JSON lines.
     #[arg(long, default_value = "target/bench/overhead.jsonl")]
     out: PathBuf,
     /// Major version of PostgreSQL.
     #[arg(long, default_value_t = 17)]
     major: u8,
-    /// `--clients`, `--seconds`, `--reps`, `--idle`, `--scale`, `--storage`, `--table`; `--help` explains them.
+    /// `--clients`, `--seconds`, `--reps`, `--idle`, `--scale`, `--storage`, `--table`; `--help` explains
+    /// them.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<String>,
 }
 
-/// Runs the benchmark. An interrupted series is resumed.
-///
-/// # Errors
-/// When there are no servers of that version, or the program does not start.
+/// Runs the benchmark. Resumes an interrupted series.
 pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     let program = images::programs("release", &["matriarch-bench"])?.join("matriarch-bench");
     if wanted.options.iter().any(|it| ["--help", "-h"].contains(&it.as_str())) {

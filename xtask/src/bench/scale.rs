@@ -1,4 +1,4 @@
-//! `bench scale`: the operator's own static program against a control plane without nodes.
+//! `bench scale`: measures the release build of the operator against a control plane without nodes.
 
 use std::process::{Command, ExitCode};
 
@@ -9,10 +9,7 @@ use crate::checkout;
 use crate::images;
 use crate::rig::{CONTROLLER, StartedRig};
 
-/// Starts the control plane if necessary, and measures. An interrupted series is resumed.
-///
-/// # Errors
-/// When the control plane or the benchmark cannot be started.
+/// Starts the control plane if necessary, and measures. Resumes an interrupted series.
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     let offline = arguments.iter().any(|it| super::OFFLINE_OPTIONS.contains(&it.as_str()));
     let programs = images::programs("release", &["matriarch-bench"])?;

@@ -6,27 +6,25 @@ use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{CLUSTER, NAMESPACE, until};
+use super::{CLUSTER, NAMESPACE, kubectl, until};
 use crate::command;
 use crate::deploy::Target;
 
-/// The image on the rig.
+/// The name of the client's image on the rig.
 pub(super) const IMAGE: &str = "rig.test/matriarch-client:dev";
 
 const POD: &str = "client";
 const PORT: u16 = 8080;
 
-pub(super) struct Client<'a> {
+pub(super) struct DemoClient<'a> {
     target: &'a Target,
 }
 
 /// Starts the client and waits for its first acknowledged rows.
-pub(super) fn start<'a>(target: &'a Target, image: &str) -> Result<Client<'a>> {
-    command::feed(
-        &mut target.kubectl(["create", "--filename", "-"])?,
-        manifest(image).to_string().as_bytes(),
-    )?;
-    let client = Client { target };
+pub(super) fn start<'a>(target: &'a Target, image: &str) -> Result<DemoClient<'a>> {
+    let mut create = target.kubectl(["create", "--filename", "-"])?;
+    command::feed(&mut create, manifest(image).to_string().as_bytes())?;
+    let client = DemoClient { target };
     until(|| {
         let logs: Vec<Value> = client.page("summary")?;
         let writing = !logs.is_empty() && logs.iter().all(|log| number(log, "ok") >= 20);
@@ -36,14 +34,15 @@ pub(super) fn start<'a>(target: &'a Target, image: &str) -> Result<Client<'a>> {
     Ok(client)
 }
 
-/// Microseconds since 1970, for the client's pages.
+/// Returns the microseconds since 1970, the unit of time in the client's HTTP API.
 pub(super) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-impl Client<'_> {
-    /// Waits until writes go on; says how long each kind of connection went without an acknowledgement.
+impl DemoClient<'_> {
+    /// Waits until writes succeed again, and describes the longest gap between acknowledgments for each kind
+    /// of connection.
     pub(super) fn resumed(&self, since: u64) -> Result<String> {
         let logs = until(|| {
             let logs: Vec<Value> = self.page(&format!("summary?from={since}"))?;
@@ -61,12 +60,13 @@ impl Client<'_> {
         Ok(format!("longest time without an acknowledged write: {}", gaps.join(", ")))
     }
 
-    /// Ends the writers and compares their logs with the database.
+    /// Stops the writers and compares their logs with the database.
     pub(super) fn judge(&self) -> Result<String> {
         self.page::<Value>("stop")?;
         let verdict: Value =
             until(|| self.page("report").map(Ok)).context("comparing the client's log with the database")?;
-        ensure!(verdict["clean"] == true, "it is wrong: {}; {}", verdict["violations"], verdict["unjudged"]);
+        let (violations, unjudged) = (&verdict["violations"], &verdict["unjudged"]);
+        ensure!(verdict["clean"] == true, "violations: {violations}; not checked: {unjudged}");
         let logs = verdict["writers"].as_array().context("the verdict names no writers")?;
         let sum = |key: &str| logs.iter().map(|log| number(log, key)).sum::<u64>();
         ensure!(sum("found") == sum("ok"), "{} of {} rows found", sum("found"), sum("ok"));
@@ -74,8 +74,7 @@ impl Client<'_> {
     }
 
     pub(super) fn remove(self) -> Result<()> {
-        let delete = ["delete", "pod", POD, "--namespace", NAMESPACE, "--grace-period=1", "--wait=false"];
-        command::output(&mut self.target.kubectl(delete)?).map(drop)
+        kubectl(self.target, ["delete", "pod", POD, "--grace-period=1", "--wait=false"]).map(drop)
     }
 
     fn page<T: DeserializeOwned>(&self, page: &str) -> Result<T> {

@@ -10,17 +10,18 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-use crate::cache::hexadecimal;
+use crate::cache::{Cache, hexadecimal};
 use crate::command;
 
 /// How a container of an image starts.
+///
+/// The `Debug` output is part of cache keys, so renaming this type or a field rebuilds every image.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Config {
-    /// `NAME=value` each.
+    /// Entries of the form `NAME=value`.
     pub(crate) environment: Vec<String>,
-    /// Program and arguments.
     pub(crate) entrypoint: Vec<String>,
-    /// User, by name or number.
+    /// A name or a UID.
     pub(crate) user: String,
     /// The working directory.
     pub(crate) directory: String,
@@ -33,7 +34,7 @@ impl Config {
     }
 }
 
-/// Writes an image of one layer. `layer` is a tar file; the same input gives the same bytes.
+/// Writes an image of one layer, which is a tar file. The same input gives the same bytes.
 pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Path) -> Result<()> {
     let digest = sha256(layer)?;
     let config = json!({
@@ -59,39 +60,53 @@ pub(crate) fn write(reference: &str, config: &Config, layer: &Path, archive: &Pa
     tar.into_inner().and_then(|file| file.sync_all()).context("finishing an image")
 }
 
-/// Writes the tar file of a layer entry by entry.
-pub(crate) struct Layer(Builder<File>);
+/// Writes an image of one layer, to which `fill` adds the entries.
+pub(crate) fn write_with_layer(
+    cache: &Cache,
+    reference: &str,
+    config: &Config,
+    archive: &Path,
+    fill: impl FnOnce(&mut LayerWriter) -> Result<()>,
+) -> Result<()> {
+    let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for a layer")?;
+    let layer = scratch.path().join("layer.tar");
+    let mut tar = LayerWriter::create(&layer)?;
+    fill(&mut tar)?;
+    tar.finish()?;
+    write(reference, config, &layer, archive)
+}
 
-impl Layer {
-    /// An empty layer.
-    pub(crate) fn create(path: &Path) -> Result<Self> {
+/// Writes the tar file of a layer entry by entry.
+pub(crate) struct LayerWriter(Builder<File>);
+
+impl LayerWriter {
+    fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
         Ok(Self(Builder::new(file)))
     }
 
-    /// A directory; its name ends with a slash.
+    /// Adds a directory. `name` must end with a slash.
     pub(crate) fn directory(&mut self, name: &str, mode: u32) -> Result<()> {
         add(&mut self.0, name, EntryType::Directory, mode, 0, &mut std::io::empty())
     }
 
-    /// A small file.
     pub(crate) fn file(&mut self, name: &str, mode: u32, contents: &[u8]) -> Result<()> {
         add_file(&mut self.0, name, mode, contents)
     }
 
-    /// A copy of a program.
+    /// Adds an executable copy of `source`.
     pub(crate) fn program(&mut self, name: &str, source: &Path) -> Result<()> {
         let contents = std::fs::read(source).with_context(|| format!("reading {}", source.display()))?;
         add_file(&mut self.0, name, 0o755, &contents)
     }
 
-    pub(crate) fn finish(self) -> Result<()> {
+    fn finish(self) -> Result<()> {
         self.0.into_inner().map(drop).context("finishing a layer")
     }
 }
 
-/// The SHA-256 of a file in hexadecimal. The system's own program does it: an unoptimised build of ours
-/// would take a minute for a root file system.
+/// Returns the SHA-256 of a file in hexadecimal. Uses `sha256sum`, because a debug build of xtask would need
+/// a minute for a root file system.
 pub(crate) fn sha256(path: &Path) -> Result<String> {
     let line = command::output(Command::new("sha256sum").arg("--").arg(path))?;
     line.split_whitespace()
@@ -131,7 +146,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let make = |name: &str| {
             let layer = directory.path().join("layer.tar");
-            let mut tar = Layer::create(&layer).unwrap();
+            let mut tar = LayerWriter::create(&layer).unwrap();
             tar.directory("tmp/", 0o1777).unwrap();
             tar.file("etc/passwd", 0o644, b"nobody:x:65532:65532::/:/nowhere\n").unwrap();
             tar.finish().unwrap();

@@ -1,7 +1,8 @@
-//! A PostgreSQL image whose wall clock can be stepped at run time, for the faults `clock-forward` and `clock-back`.
+//! A PostgreSQL image whose wall clock can be stepped at run time, for the faults `clock-forward` and
+//! `clock-back`.
 //!
-//! All pods share the machine's clock, which must not be stepped. So a small library, `rig/images/clock.c`, overrides
-//! the time functions of the C library. No other image may contain it.
+//! All pods share the machine's clock, which must not be stepped. So a small library, `rig/images/clock.c`,
+//! overrides the time functions of the C library. No other image may contain it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,15 +13,13 @@ use super::{archive, debian};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-/// Name of the image, as the settings of a benchmark name it.
+/// The name by which the settings of a benchmark refer to the image.
 pub(crate) const REFERENCE: &str = "rig.test/pg-clock:17";
-/// PostgreSQL's major version, the one that our own clusters have by default.
-const MAJOR: u8 = 17;
 const SOURCE: &str = include_str!("../../rig/images/clock.c");
 
 /// Returns the image archive. Building a missing one takes about a minute.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
-    let postgres = debian::of_major(MAJOR)?;
+    let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let (arguments, config) = (postgres.arguments(&[]), postgres.config());
     let key = Key::new("clock 1")
         .with(arguments.join("\n"))

@@ -1,5 +1,5 @@
-//! PostgreSQL images from Debian suites that resemble the official ones: server and client, a `postgres` user with UID
-//! 999, the server's programs in `PATH`, and nothing of this project.
+//! Builds PostgreSQL images from Debian packages. Like the official images, they have server and client, a
+//! `postgres` user with UID 999, and the server's programs in `PATH`. They contain nothing of this project.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,37 +10,39 @@ use super::archive::{self, Config};
 use crate::cache::{Cache, Key};
 use crate::command;
 
-/// A major version and the suite that has it.
-pub(crate) struct Postgres {
+/// A major version and the Debian suite that has it.
+pub(crate) struct PostgresImage {
     major: u8,
     suite: &'static str,
-    /// Where the packages of this major are until `suite` has them.
+    /// The suite that has this major version until it arrives in `suite`.
     early: Option<&'static str>,
 }
 
 /// The major versions that the product is tested with, oldest first.
 ///
-/// Each comes from the oldest suite that has it, since released suites change little. A new major enters `experimental`
-/// and then `sid`, which later drops the previous major. Then 18 must move to the release after `trixie`.
-pub(crate) const MAJORS: [Postgres; 4] = [
-    Postgres { major: 15, suite: "bookworm", early: None },
-    Postgres { major: 17, suite: "trixie", early: None },
-    Postgres { major: 18, suite: "sid", early: None },
-    Postgres { major: 19, suite: "sid", early: Some("experimental") },
+/// Each comes from the oldest suite that has it, because released suites change little. A new major version
+/// enters `experimental` and then `sid`. When `sid` drops 18 for 19, the entry for 18 must move to the
+/// release after `trixie`.
+pub(crate) const MAJORS: [PostgresImage; 4] = [
+    PostgresImage { major: 15, suite: "bookworm", early: None },
+    PostgresImage { major: 17, suite: "trixie", early: None },
+    PostgresImage { major: 18, suite: "sid", early: None },
+    PostgresImage { major: 19, suite: "sid", early: Some("experimental") },
 ];
 
-/// The image of a major version, as a base for other images.
-pub(crate) fn of_major(major: u8) -> Result<&'static Postgres> {
+/// The major version that a cluster gets by default.
+pub(crate) const DEFAULT_MAJOR: u8 = 17;
+
+pub(crate) fn of_major(major: u8) -> Result<&'static PostgresImage> {
     let found = MAJORS.iter().find(|postgres| postgres.major == major);
     found.with_context(|| format!("there is no image of PostgreSQL {major}"))
 }
 
-/// Name of the image of a major version.
 pub(crate) fn reference(major: u8) -> String {
     format!("rig.test/pg:{major}")
 }
 
-/// Documentation and translations that nobody reads inside a container.
+/// Documentation and translations, which the images leave out.
 const LEFT_OUT: [&str; 6] = [
     "/usr/share/doc/*",
     "/usr/share/info/*",
@@ -57,7 +59,7 @@ const USER: [(&str, &str); 3] = [
     ("shadow", "postgres:!:19000::::::"),
 ];
 
-impl Postgres {
+impl PostgresImage {
     pub(crate) fn major(&self) -> u8 {
         self.major
     }
@@ -98,9 +100,10 @@ impl Postgres {
         let mut arguments = vec![
             "--variant=minbase".to_owned(),
             format!("--include=postgresql-{major},postgresql-client-{major},ca-certificates{more}"),
-            // A mirror that lags behind still has signed packages; sid's list is valid for a week only.
+            // Accept the expired package list of a lagging mirror; sid's list is valid for only a week.
+            // Signatures are still checked.
             "--aptopt=Acquire::Check-Valid-Until \"false\"".to_owned(),
-            // The cluster that Debian would create has no place in an image.
+            // Keep Debian from creating its default cluster in the image.
             "--essential-hook=mkdir -p \"$1\"/etc/postgresql-common".to_owned(),
             "--essential-hook=echo 'create_main_cluster = false' > \"$1\"/etc/postgresql-common/createcluster.conf"
                 .to_owned(),
@@ -121,7 +124,6 @@ impl Postgres {
         arguments
     }
 
-    /// The environment and other container settings of the image.
     pub(super) fn config(&self) -> Config {
         let major = self.major;
         let path = format!(
@@ -141,8 +143,8 @@ impl Postgres {
 
 /// Options that fetch a major version from the suite `early` while `suite` lacks it.
 ///
-/// apt takes a package from `experimental` only if no other suite has it. That works for the server, but `suite` has an
-/// older `libpq5`, which the new client refuses. So `libpq5` is pinned to this major version.
+/// apt takes a package from `experimental` only if no other suite has it. That works for the server, but
+/// `suite` has an older `libpq5`, which the new client refuses. So `libpq5` is pinned to this major version.
 fn early_packages(major: u8, suite: &str, early: &str) -> [String; 2] {
     [
         format!(

@@ -1,7 +1,8 @@
-//! The image with a small program for every driver that the connection Secret must work with.
+//! The image with a small program forevery driver that the connection Secret must work with.
 //!
-//! The programs are in `tests/drivers`, each language with its lock file. Their types are checked when the image is
-//! built. Its base is the image of our members, which has psql. Proved by `cargo xtask test e2e drivers`.
+//! The programs are in `tests/drivers`, with a lock file for each language, and are type-checked when the
+//! image is built. The base is the members' image, which has psql. `cargo xtask test e2e drivers` runs the
+//! programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,19 +15,16 @@ use super::{debian, product};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, packages};
 
-/// Name of the image.
 pub(crate) const REFERENCE: &str = "rig.test/drivers:dev";
-/// PostgreSQL's major version, the one that our own clusters have by default.
-const MAJOR: u8 = 17;
 const RUNTIMES: [&str; 3] = ["python3", "nodejs", "openjdk-21-jre-headless"];
 /// Where the programs are in the image.
 const HOME: &str = "/opt/drivers";
 
 /// Returns the image archive. Building a missing one takes four minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
-    let postgres = debian::of_major(MAJOR)?;
+    let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let mut arguments = postgres.arguments(&RUNTIMES);
-    // Java's package links its man pages there and fails without the directory, which the image leaves out.
+    // Java's package links its man pages into this directory and fails if it is missing.
     arguments.push("--essential-hook=mkdir -p \"$1\"/usr/share/man/man1".to_owned());
     let config = Config { entrypoint: vec![format!("{HOME}/run.sh")], ..postgres.config() };
     let source = source()?;
@@ -102,17 +100,8 @@ fn java(source: &Path) -> Result<()> {
     let mut verify = Command::new("sha256sum");
     command::output(verify.args(["--check", "--quiet", "dependencies.sha256"]).current_dir(source))?;
     let mut compile = Command::new("javac");
-    compile.args([
-        "--release",
-        "17",
-        "-Xlint:all",
-        "-Werror",
-        "--class-path",
-        "*",
-        "Drivers.java",
-        "Pools.java",
-    ]);
-    compile.current_dir(source);
+    compile.args(["--release", "17", "-Xlint:all", "-Werror", "--class-path", "*"]);
+    compile.args(["Drivers.java", "Pools.java"]).current_dir(source);
     command::run("build the Java program", compile)
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use super::archive::{self, Config, Layer};
+use super::archive::{self, Config};
 use super::product::{TARGET, make_static};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, rig};
@@ -12,7 +12,7 @@ use crate::{checkout, command, rig};
 const REFERENCE: &str = "rig.test/matriarch:earlier";
 const PROGRAMS: [&str; 2] = ["matriarch-agent", "matriarch-operator"];
 
-/// Builds this revision, loads its image into the rig, and returns its tree.
+/// Builds a git revision, loads its image into the rig, and returns the directory with its sources.
 pub(crate) fn load(revision: &str) -> Result<PathBuf> {
     let git = |arguments: &[&str]| {
         command::output(command::command("git", arguments).current_dir(checkout::root()))
@@ -21,29 +21,28 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
     let cache = Cache::open()?;
     let tree = cache.ensure("images", "earlier", &Key::new("earlier 1").with(&commit), "", |tree| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
-        let (source, layer) = (scratch.path().join("source.tar"), scratch.path().join("layer.tar"));
+        let source = scratch.path().join("source.tar");
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
         std::fs::create_dir(tree).context("making a directory for the revision")?;
         command::output(command::command("tar", ["-xf"]).arg(&source).current_dir(tree))?;
-        // In a shared target directory, cargo would take the crates of this checkout for those of the revision.
+        // In a shared target directory, cargo would mistake the crates of this checkout for those of the
+        // revision.
         let mut build =
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
         build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");
         build.args(PROGRAMS.iter().flat_map(|program| ["--package", program, "--bin", program]));
         make_static(&mut build)?;
         command::run(&format!("build the revision {revision}"), build)?;
-        let mut tar = Layer::create(&layer)?;
-        for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
-            tar.directory(directory, 0o755)?;
-        }
-        for program in PROGRAMS {
-            tar.program(
-                &format!("usr/local/bin/{program}"),
-                &scratch.path().join(TARGET).join("debug").join(program),
-            )?;
-        }
-        tar.finish()?;
-        archive::write(REFERENCE, &Config::default(), &layer, &tree.join("image.tar"))
+        let binaries = scratch.path().join(TARGET).join("debug");
+        archive::write_with_layer(&cache, REFERENCE, &Config::default(), &tree.join("image.tar"), |tar| {
+            for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
+                tar.directory(directory, 0o755)?;
+            }
+            for program in PROGRAMS {
+                tar.program(&format!("usr/local/bin/{program}"), &binaries.join(program))?;
+            }
+            Ok(())
+        })
     })?;
     rig::load_images(&cache, &[tree.join("image.tar")])?;
     Ok(tree)

@@ -1,9 +1,9 @@
-//! The image of Patroni, for comparison in benchmarks: the root file system of our own members, plus Python of the same
-//! suite and Patroni in a virtual environment.
+//! The image of Patroni, for comparison in benchmarks. It adds Debian's Python and a virtual environment with
+//! Patroni to the root file system of our members.
 //!
-//! Patroni's configuration comes from the manifests of the end-to-end program. Every wheel must be pinned by version
-//! and hash in `rig/images/patroni.txt`. Tested by `cargo xtask bench failover --peer patroni`, and by the build
-//! itself, which runs Patroni.
+//! Patroni's configuration comes from the manifests of the end-to-end program. Every wheel must be pinned by
+//! version and hash in `rig/images/patroni.txt`. Tested by `cargo xtask bench failover --peer patroni`, and
+//! by the build itself, which runs Patroni.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,19 +16,17 @@ use super::debian;
 use super::wheels::{self, PYTHON};
 use crate::cache::{Cache, Key};
 
-/// Name of the image; its tag is the pinned version.
+/// The tag must be the version that `patroni.txt` pins.
 pub(crate) const REFERENCE: &str = "rig.test/patroni:4.1.5";
-/// PostgreSQL's major version, the one that our own clusters have by default.
-const MAJOR: u8 = 17;
 /// Where the virtual environment is.
 const HOME: &str = "/opt/patroni";
 const REQUIREMENTS: &str = include_str!("../../rig/images/patroni.txt");
 
 /// Returns the image archive. Building a missing one takes two minutes.
 pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
-    let postgres = debian::of_major(MAJOR)?;
+    let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
     let mut arguments = postgres.arguments(&["python3"]);
-    arguments.extend(finishing());
+    arguments.extend(finishing_hooks());
     let config = Config {
         entrypoint: vec![format!("{HOME}/bin/python3"), "-m".to_owned(), "patroni".to_owned()],
         ..postgres.config()
@@ -44,9 +42,10 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
             tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
         let environment = scratch.path().join("patroni");
         install(&environment)?;
-        // Copy the environment in before the finishing hooks use it. The key covers its content, not this path.
+        // Copy the environment in before the finishing hooks use it. The key covers its content, not this
+        // path.
         let hook = format!("--customize-hook=copy-in {} /opt", environment.display());
-        let at = arguments.len() - finishing().len();
+        let at = arguments.len() - finishing_hooks().len();
         let mut arguments = arguments.clone();
         arguments.insert(at, hook);
         let layer = scratch.path().join("root.tar");
@@ -55,16 +54,16 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     })
 }
 
-/// Hooks that run inside the image. They compile the bytecode, as a normal installation does, so that Patroni does not
-/// start slower than usual. Then they run Patroni, so that incompatible packages fail the build.
-fn finishing() -> [String; 2] {
+/// Hooks that run inside the image. They compile the bytecode, as a normal installation does, so that Patroni
+/// does not start slower than usual. Then they run Patroni, so that incompatible packages fail the build.
+fn finishing_hooks() -> [String; 2] {
     [
         format!("--customize-hook=chroot \"$1\" {HOME}/bin/python3 -m compileall -q {HOME}/lib"),
         format!("--customize-hook=chroot \"$1\" {HOME}/bin/python3 -m patroni --version"),
     ]
 }
 
-/// A virtual environment for Python inside the image, made by the Python of this machine: wheels are only unpacked.
+/// Creates the image's virtual environment. The host's Python can do this, because wheels are only unpacked.
 fn install(environment: &Path) -> Result<()> {
     let library = environment.join(format!("lib/python{PYTHON}/site-packages"));
     let programs = environment.join("bin");

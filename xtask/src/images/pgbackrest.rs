@@ -1,9 +1,11 @@
-//! pgBackRest for the agent's image, with everything that it needs to run beside any image of PostgreSQL.
+//! Bundles pgBackRest for the agent's image, with everything that it needs to run in any PostgreSQL image.
 //!
-//! The packages come from the Debian suite whose pgBackRest supports all our majors; apt checks their signatures. That
-//! suite keeps only one version, so we require a minimum instead of pinning one, and the bill of materials names the
-//! version used. Images such as Alpine have another C library, so we take the program, its libraries and their loader,
-//! and patch them for the directory to which the init container copies them.
+//! The packages come from the Debian suite whose pgBackRest supports all our major versions, and apt checks
+//! their signatures. That suite keeps only one version, so we require a minimum instead of pinning one. The
+//! bill of materials names the version that was used.
+//!
+//! Images such as Alpine have another C library, so the bundle includes the libraries and their loader. The
+//! program is patched to find them in the directory to which the init container copies the bundle.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,17 +15,16 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::archive::{self, Layer};
+use super::archive::{self, LayerWriter};
 use crate::cache::{Cache, Key};
 use crate::{command, packages};
 
-/// Where the packages come from.
 const SUITE: &str = "sid";
 /// The image needs at least this version, because older ones cannot back up PostgreSQL 19.
 const OLDEST: (u32, u32) = (2, 59);
-/// The directory in a member's pod, as `api::names::paths::PGBACKREST` names it.
+/// The directory in a member's pod. Must equal `api::names::paths::PGBACKREST`.
 const HOME: &str = "/matriarch/bin/pgbackrest";
-/// The directory in the agent's image, as `api::names::paths::PGBACKREST_IN_IMAGE` names it.
+/// The directory in the agent's image. Must match `api::names::paths::PGBACKREST_IN_IMAGE`.
 const IN_IMAGE: &str = "usr/local/lib/pgbackrest";
 /// The C library's loader.
 const LOADER: &str = "ld-linux-x86-64.so.2";
@@ -31,7 +32,7 @@ const LOADER: &str = "ld-linux-x86-64.so.2";
 const AUTHORITIES: &str = "ca-certificates";
 const PROGRAM: &str = "pgbackrest";
 
-/// A package that something in the image comes from.
+/// A Debian package that provides files of the bundle.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Package {
     pub(super) name: String,
@@ -40,55 +41,54 @@ pub(super) struct Package {
     pub(super) sha256: String,
 }
 
-/// What goes into the image.
-pub(crate) struct Bundle {
+pub(crate) struct PgbackrestBundle {
     root: PathBuf,
     packages: Vec<Package>,
 }
 
-/// Finds the bundle, which takes a minute to make when it is missing.
-pub(crate) fn ensure(cache: &Cache) -> Result<Bundle> {
+/// Returns the bundle. Building a missing one takes a minute.
+pub(crate) fn ensure(cache: &Cache) -> Result<PgbackrestBundle> {
     let key = Key::new("pgbackrest 1").with(SUITE).with(HOME).with(format!("{OLDEST:?}"));
-    let root = cache.ensure("images", PROGRAM, &key, "", |root| make(cache, root))?;
+    let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, root))?;
     let list = root.join("packages.json");
     let list = fs::read(&list).with_context(|| format!("reading {}", list.display()))?;
-    Ok(Bundle { packages: serde_json::from_slice(&list).context("reading a list of packages")?, root })
+    let packages = serde_json::from_slice(&list).context("reading a list of packages")?;
+    Ok(PgbackrestBundle { root, packages })
 }
 
-impl Bundle {
+impl PgbackrestBundle {
     /// The directory with the program, its loader, its libraries and certificates.
     pub(crate) fn program(&self) -> PathBuf {
         self.root.join("program")
     }
 
-    /// Where this directory must be for the program to run.
+    /// The path at which [`Self::program`] must be mounted for pgBackRest to run.
     pub(crate) fn home() -> &'static Path {
         Path::new(HOME)
     }
 
-    /// The packages that it is made of.
     pub(super) fn packages(&self) -> &[Package] {
         &self.packages
     }
 
-    /// Adds everything to a layer that has the directory `usr/`.
-    pub(super) fn add_to(&self, layer: &mut Layer) -> Result<()> {
+    /// Adds the bundle to a layer, which must already have the directory `usr/`.
+    pub(super) fn add_to(&self, layer: &mut LayerWriter) -> Result<()> {
         layer.directory("usr/local/lib/", 0o755)?;
         for (from, to) in
             [("program", IN_IMAGE), ("doc", "usr/share/doc"), ("licenses", "usr/share/common-licenses")]
         {
-            add(&self.root.join(from), to, layer)?;
+            add_directory(&self.root.join(from), to, layer)?;
         }
         Ok(())
     }
 }
 
-fn add(directory: &Path, name: &str, layer: &mut Layer) -> Result<()> {
+fn add_directory(directory: &Path, name: &str, layer: &mut LayerWriter) -> Result<()> {
     layer.directory(&format!("{name}/"), 0o755)?;
     for path in entries(directory)? {
         let name = format!("{name}/{}", path.file_name().unwrap_or_default().to_string_lossy());
         if path.is_dir() {
-            add(&path, &name, layer)?;
+            add_directory(&path, &name, layer)?;
             continue;
         }
         let metadata = fs::metadata(&path).with_context(|| format!("looking at {}", path.display()))?;
@@ -108,12 +108,13 @@ fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(entries)
 }
 
-fn make(cache: &Cache, root: &Path) -> Result<()> {
+fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
     packages::install(&["debian-archive-keyring", "mmdebstrap", "patchelf"])?;
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");
-    // Packages are unpacked, not installed. Keep the `.deb` files: only they show which package a file belongs to.
+    // Packages are unpacked, not installed. Keep the `.deb` files: only they show which package a file
+    // belongs to.
     extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
     extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);
@@ -127,7 +128,7 @@ fn make(cache: &Cache, root: &Path) -> Result<()> {
     for file in &needed {
         copy(file, &program.join(file.file_name().unwrap_or_default()))?;
     }
-    authorities(&suite, &program.join("ca-certificates.crt"))?;
+    write_authorities(&suite, &program.join("ca-certificates.crt"))?;
     check_version(&program)?;
     let mut patch = command::command("patchelf", ["--force-rpath", "--set-rpath", HOME]);
     patch.arg("--set-interpreter").arg(Path::new(HOME).join(LOADER)).arg(program.join(PROGRAM));
@@ -139,7 +140,7 @@ fn make(cache: &Cache, root: &Path) -> Result<()> {
         fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
         copy(&suite.join("usr/share/doc").join(&package.name).join("copyright"), &texts.join("copyright"))?;
     }
-    // The copyright files refer to the common licences.
+    // The copyright files refer to the common licenses.
     let licenses = root.join("licenses");
     fs::create_dir_all(&licenses).with_context(|| format!("creating {}", licenses.display()))?;
     for license in entries(&suite.join("usr/share/common-licenses"))? {
@@ -165,8 +166,8 @@ fn dependencies(libraries: &Path, program: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// One file with the certificates of all public authorities.
-fn authorities(suite: &Path, to: &Path) -> Result<()> {
+/// Concatenates the certificates of all public authorities into one file.
+fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     let mut all = String::new();
     for file in entries(&suite.join("usr/share/ca-certificates/mozilla"))? {
         all += &fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
@@ -186,7 +187,7 @@ fn check_version(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The packages of these files and of the certificates.
+/// Returns the packages that provide `files` or the certificates.
 fn used_packages(suite: &Path, files: &[PathBuf]) -> Result<Vec<Package>> {
     let within = |file: &PathBuf| {
         let file = fs::canonicalize(file).with_context(|| format!("looking for {}", file.display()))?;

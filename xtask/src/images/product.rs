@@ -1,4 +1,5 @@
-//! The product's own image and the test client's: static programs and nothing else, no shell, no root.
+//! Builds the images of the product and of the test client. They hold static programs, have no shell, and do
+//! not run as root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,42 +7,40 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::archive::{self, Config, Layer};
+use super::archive::{self, Config};
 use super::{pgbackrest, sbom};
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, packages};
 
-/// The target whose programs run in any image.
+/// Programs for this target are static and therefore run in any image.
 pub(super) const TARGET: &str = "x86_64-unknown-linux-musl";
-/// Who the programs run as.
-const USER: u32 = 65532;
+/// The UID and GID of the programs.
+const UID: u32 = 65532;
 
 /// One image made of programs of this workspace.
 pub(crate) struct Product {
     pub(crate) reference: &'static str,
     file: &'static str,
-    /// Programs, each of the package of the same name.
+    /// Each program is built from the package of the same name.
     programs: &'static [&'static str],
     entrypoint: &'static str,
-    /// Whether pgBackRest is in it.
-    backs_up: bool,
+    has_pgbackrest: bool,
 }
 
-/// Everything that is built from this tree.
 pub(crate) const PRODUCTS: [Product; 2] = [
     Product {
         reference: "rig.test/matriarch:dev",
         file: "matriarch",
         programs: &["matriarch-agent", "matriarch-operator", "matriarch-elector"],
         entrypoint: "/usr/local/bin/matriarch-operator",
-        backs_up: true,
+        has_pgbackrest: true,
     },
     Product {
         reference: "rig.test/matriarch-client:dev",
         file: "matriarch-client",
         programs: &["matriarch-client"],
         entrypoint: "/usr/local/bin/matriarch-client",
-        backs_up: false,
+        has_pgbackrest: false,
     },
 ];
 
@@ -53,9 +52,9 @@ pub(crate) fn ensure(cache: &Cache, profile: &str, products: &[&Product]) -> Res
 
 /// Builds all programs of the products and those in `more`, and returns their directory.
 pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    // Always build all programs: for a subset, cargo would choose other features of shared dependencies and recompile
-    // them at each switch.
-    let programs = all();
+    // Always build all programs. For a subset, cargo would enable other features of shared dependencies, and
+    // recompile them whenever the subset changes.
+    let programs = all_programs();
     let directory = build(profile, &programs)?;
     for program in programs {
         let path = directory.join(program);
@@ -70,8 +69,7 @@ pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
     if more.is_empty() { Ok(directory) } else { build(profile, more) }
 }
 
-/// The programs of every image.
-fn all() -> Vec<&'static str> {
+fn all_programs() -> Vec<&'static str> {
     PRODUCTS.iter().flat_map(|product| product.programs).copied().collect()
 }
 
@@ -80,46 +78,49 @@ impl Product {
         let config = Config {
             environment: vec!["PATH=/usr/local/bin".to_owned()],
             entrypoint: vec![self.entrypoint.to_owned()],
-            user: format!("{USER}:{USER}"),
+            user: format!("{UID}:{UID}"),
             directory: "/".to_owned(),
         };
         let mut programs = Vec::new();
         for name in self.programs {
-            programs.push(sbom::Program { name, sha256: archive::sha256(&directory.join(name))? });
+            programs.push(sbom::ShippedProgram { name, sha256: archive::sha256(&directory.join(name))? });
         }
-        let pgbackrest = self.backs_up.then(|| pgbackrest::ensure(cache)).transpose()?;
-        let packages = pgbackrest.as_ref().map(pgbackrest::Bundle::packages).unwrap_or_default();
-        let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all())?, packages)?;
+        let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
+        let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
+        let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
         // The bill of materials contains the hashes of the programs and packages.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
         })?;
         cache.ensure("images", self.file, &key, ".tar", |path| {
-            let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for a layer")?;
-            let layer = scratch.path().join("layer.tar");
-            let mut tar = Layer::create(&layer)?;
-            for directory in ["etc/", "usr/", "usr/local/", "usr/local/bin/", "usr/share/", "usr/share/sbom/"]
-            {
-                tar.directory(directory, 0o755)?;
-            }
-            tar.directory("tmp/", 0o1777)?;
-            tar.file("etc/passwd", 0o644, format!("nobody:x:{USER}:{USER}:nobody:/:/nowhere\n").as_bytes())?;
-            tar.file("etc/group", 0o644, format!("nobody:x:{USER}:\n").as_bytes())?;
-            for program in self.programs {
-                tar.program(&format!("usr/local/bin/{program}"), &directory.join(program))?;
-            }
-            if let Some(pgbackrest) = &pgbackrest {
-                pgbackrest.add_to(&mut tar)?;
-            }
-            tar.file(&format!("usr/share/sbom/{}{}", self.file, sbom::SUFFIX), 0o644, bill.as_bytes())?;
-            tar.finish()?;
-            archive::write(self.reference, &config, &layer, path)
+            archive::write_with_layer(cache, self.reference, &config, path, |tar| {
+                for directory in
+                    ["etc/", "usr/", "usr/local/", "usr/local/bin/", "usr/share/", "usr/share/sbom/"]
+                {
+                    tar.directory(directory, 0o755)?;
+                }
+                tar.directory("tmp/", 0o1777)?;
+                tar.file(
+                    "etc/passwd",
+                    0o644,
+                    format!("nobody:x:{UID}:{UID}:nobody:/:/nowhere\n").as_bytes(),
+                )?;
+                tar.file("etc/group", 0o644, format!("nobody:x:{UID}:\n").as_bytes())?;
+                for program in self.programs {
+                    tar.program(&format!("usr/local/bin/{program}"), &directory.join(program))?;
+                }
+                if let Some(pgbackrest) = &pgbackrest {
+                    pgbackrest.add_to(tar)?;
+                }
+                tar.file(&format!("usr/share/sbom/{}{}", self.file, sbom::SUFFIX), 0o644, bill.as_bytes())
+            })
         })
     }
 }
 
-/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if they are missing.
+/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if they are
+/// missing.
 pub(super) fn make_static(build: &mut Command) -> Result<()> {
     packages::install(&["musl-tools"])?;
     let targets =
@@ -157,14 +158,14 @@ fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Whether the program contains the simulator's switches for protocol rules. Cargo unifies features across the packages
-/// of a build, so only the binary shows this reliably.
+/// Whether the program contains the simulator's switches for protocol rules. Cargo unifies features across
+/// the packages of a build, so only the binary shows this reliably.
 fn has_switches(program: &[u8]) -> bool {
     let mark = ha::rules::MARK.as_bytes();
     program.windows(mark.len()).any(|window| window == mark)
 }
 
-/// Whether an ELF file asks for a program interpreter (a header of type 3).
+/// Whether an ELF file has a `PT_INTERP` program header (type 3). A truncated file counts as dynamic.
 fn is_dynamic(elf: &[u8]) -> bool {
     let number = |offset: usize, bytes: usize| -> Option<usize> {
         let field = elf.get(offset..offset.checked_add(bytes)?)?;

@@ -1,8 +1,8 @@
-//! The bill of materials of an image of our programs: what they were compiled from, as CycloneDX in JSON.
+//! Writes the bill of materials of a product image as CycloneDX JSON.
 //!
-//! `cargo tree` chooses crates and their features as a build of the same programs does, without whatever runs only on
-//! the machine that builds: macros, build scripts, tests. Cargo.lock adds the checksums. The same programs give the
-//! same text, which is why it bears no date.
+//! `cargo tree` selects the same crates and features as the build. Macros, build scripts and test
+//! dependencies are left out, because they are not shipped. Cargo.lock provides the checksums. The document
+//! has no date, so that the same programs always give the same text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,40 +15,39 @@ use crate::{checkout, command};
 
 /// The suffix by which image scanners find a bill of materials.
 pub(super) const SUFFIX: &str = ".cdx.json";
-/// The version of CycloneDX.
-const SPECIFICATION: &str = "1.6";
+const CYCLONEDX_VERSION: &str = "1.6";
 
-/// A program of an image.
-pub(super) struct Program<'a> {
-    /// Its name, which is that of its package.
+pub(super) struct ShippedProgram<'a> {
+    /// The name of both the program and its package.
     pub(super) name: &'a str,
-    /// The SHA-256 of its file, in hexadecimal.
+    /// In hexadecimal.
     pub(super) sha256: String,
 }
 
 /// A crate's name and version.
 type Crate = (String, String);
 
-/// What crates depend on, and under which licence they are.
+/// The license and the direct dependencies of each crate.
 #[derive(Default)]
-struct Tree {
+struct DependencyTree {
     licenses: BTreeMap<Crate, String>,
     dependencies: BTreeMap<Crate, BTreeSet<Crate>>,
 }
 
-/// The document for an image with these programs, which were built together with `all`.
-pub(super) fn document(image: &str, programs: &[Program<'_>], all: &[&str]) -> Result<String> {
+/// Returns the document for an image with `programs`. `all` names every package of the same cargo build,
+/// because together they determine the features of shared dependencies.
+pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str]) -> Result<String> {
     let mut cargo = checkout::cargo(["tree", "--locked", "--target", TARGET, "--edges=normal,no-proc-macro"]);
     cargo
         .args(["--prefix=depth", "--format=|{p}|{l}"])
         .args(all.iter().flat_map(|name| ["--package", *name]));
-    let tree = Tree::read(&command::output(&mut cargo)?)?;
+    let tree = DependencyTree::read(&command::output(&mut cargo)?)?;
     let lock = std::fs::read_to_string(checkout::root().join("Cargo.lock")).context("reading Cargo.lock")?;
     let checksums = checksums(&lock);
     let rustc = command::output(&mut command::command("rustc", ["--version"]))?;
     let rust = rustc.split_whitespace().nth(1).context("rustc names no version")?;
 
-    let used = tree.below(programs);
+    let used = tree.crates_of(programs);
     let mut components = vec![json!({
         "type": "library", "bom-ref": "rust", "name": "rust", "version": rust,
         "description": "The standard library, with the C library that comes with it",
@@ -83,7 +82,7 @@ pub(super) fn document(image: &str, programs: &[Program<'_>], all: &[&str]) -> R
         json!({"ref": reference(package, &checksums), "dependsOn": below})
     }));
     let document = json!({
-        "bomFormat": "CycloneDX", "specVersion": SPECIFICATION, "version": 1,
+        "bomFormat": "CycloneDX", "specVersion": CYCLONEDX_VERSION, "version": 1,
         "metadata": {"component": {"type": "container", "bom-ref": "image", "name": image,
                                    "version": env!("CARGO_PKG_VERSION")}},
         "components": components,
@@ -114,7 +113,7 @@ pub(super) fn with_packages(document: &str, packages: &[Package]) -> Result<Stri
     Ok(document.to_string())
 }
 
-/// How a document names a crate: by its address at crates.io, except for ours, which are not there.
+/// Returns a crate's `bom-ref`: its package URL, or name and version for a crate of this workspace.
 fn reference(package: &Crate, checksums: &BTreeMap<Crate, String>) -> String {
     let (name, version) = package;
     if checksums.contains_key(package) {
@@ -124,8 +123,9 @@ fn reference(package: &Crate, checksums: &BTreeMap<Crate, String>) -> String {
     }
 }
 
-impl Tree {
-    /// Reads lines such as `2|serde v1.0.229 (…)|MIT OR Apache-2.0 (*)`, of which the first number is the depth.
+impl DependencyTree {
+    /// Parses lines such as `2|serde v1.0.229 (…)|MIT OR Apache-2.0 (*)`, where the first number is the
+    /// depth.
     fn read(text: &str) -> Result<Self> {
         let mut tree = Self::default();
         let mut path: Vec<Crate> = Vec::new();
@@ -138,7 +138,7 @@ impl Tree {
                 Some((depth.parse::<usize>().ok()?, package, license.trim_end_matches(" (*)").trim()))
             };
             let (depth, package, license) =
-                read().with_context(|| format!("cargo tree says what nobody understands: {line}"))?;
+                read().with_context(|| format!("cannot parse this line of cargo tree: {line}"))?;
             path.truncate(depth);
             if let Some(parent) = path.last() {
                 tree.dependencies.entry(parent.clone()).or_default().insert(package.clone());
@@ -149,8 +149,8 @@ impl Tree {
         Ok(tree)
     }
 
-    /// The programs' own crates and all that they depend on.
-    fn below(&self, programs: &[Program<'_>]) -> BTreeSet<Crate> {
+    /// Returns the programs' own crates and their transitive dependencies.
+    fn crates_of(&self, programs: &[ShippedProgram<'_>]) -> BTreeSet<Crate> {
         let ours = |(name, _): &&Crate| programs.iter().any(|program| program.name == name);
         let mut pending: Vec<&Crate> = self.licenses.keys().filter(ours).collect();
         let mut found = BTreeSet::new();
@@ -180,8 +180,8 @@ mod tests {
     use super::*;
 
     fn of(programs: &[&str], all: &[&str]) -> Value {
-        let programs: Vec<Program<'_>> =
-            programs.iter().map(|name| Program { name, sha256: "5".repeat(64) }).collect();
+        let programs: Vec<ShippedProgram<'_>> =
+            programs.iter().map(|name| ShippedProgram { name, sha256: "5".repeat(64) }).collect();
         serde_json::from_str(&document("test", &programs, all).unwrap()).unwrap()
     }
 
@@ -190,8 +190,8 @@ mod tests {
         components.iter().map(|component| component["name"].as_str().unwrap()).collect()
     }
 
-    /// Checks the rules of CycloneDX directly. A validator crate would enable features of shared dependencies, and so
-    /// cause another build of the entire workspace.
+    /// Checks the rules of CycloneDX directly. A validator crate would enable features of shared
+    /// dependencies, and so cause another build of the entire workspace.
     #[test]
     fn a_document_is_valid() {
         let programs = ["matriarch-agent", "matriarch-operator"];

@@ -1,26 +1,25 @@
-//! The images of the object stores to which the end-to-end tests back up.
+//! The images of the object stores to which the end-to-end tests back up. Each function returns the name of
+//! an image and its archive.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::archive::{self, Config, Layer};
+use super::archive::{self, Config};
 use super::debian;
 use crate::cache::{Cache, Key};
 use crate::{command, golang, packages};
 
-/// Name and archive of the image of an S3 server.
 pub(super) fn s3(cache: &Cache) -> Result<(String, PathBuf)> {
     of_program(cache, "s3", &golang::s3_server(cache)?)
 }
 
-/// The same for an emulator of Google Cloud Storage.
 pub(super) fn gcs(cache: &Cache) -> Result<(String, PathBuf)> {
     of_program(cache, "gcs", &golang::gcs_server(cache)?)
 }
 
-/// The same for Azurite, Microsoft's emulator of Azure Storage.
+/// Builds Azurite, Microsoft's emulator of Azure Storage.
 pub(super) fn azure(cache: &Cache) -> Result<(String, PathBuf)> {
     const FILES: [(&str, &str); 2] = [
         ("package.json", include_str!("../../rig/azurite/package.json")),
@@ -57,12 +56,9 @@ fn of_program(cache: &Cache, store: &str, program: &Path) -> Result<(String, Pat
     // The program's path contains the hash of its sources.
     let key = Key::new("store 1").with(program.to_string_lossy().as_bytes()).with(config.fingerprint());
     let archive = cache.ensure("images", store, &key, ".tar", |path| {
-        let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for a layer")?;
-        let layer = scratch.path().join("layer.tar");
-        let mut tar = Layer::create(&layer)?;
-        tar.program("server", program)?;
-        tar.finish()?;
-        archive::write(&reference(store), &config, &layer, path)
+        archive::write_with_layer(cache, &reference(store), &config, path, |tar| {
+            tar.program("server", program)
+        })
     })?;
     Ok((reference(store), archive))
 }

@@ -1,8 +1,8 @@
-//! A containerd state directory with all base images unpacked. It is built once and linked into every node, because
-//! importing gigabytes on each node would take most of the rig's start time.
+//! A containerd state directory with all base images unpacked. It is built once and linked into every node,
+//! because importing gigabytes on each node would take most of the rig's start time.
 //!
-//! Blobs get hard links and layers get symbolic links. That is safe because containerd and the kernel only read them,
-//! and a node deletes only its own link. Databases are written in place, so they are copied.
+//! Blobs get hard links and layers get symbolic links. That is safe because containerd and the kernel only
+//! read them, and a node deletes only its own link. Databases are written in place, so they are copied.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -11,17 +11,17 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 
 use crate::cache::{Cache, Key};
 use crate::command;
-use crate::golang::Programs;
+use crate::golang::RigPrograms;
 
-/// How long containerd may take to start, and to end.
-const LIMIT: Duration = Duration::from_secs(30);
+/// How long containerd may take to start or to stop.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The directory, made when it is missing.
-pub(crate) fn ensure(cache: &Cache, programs: &Programs, archives: &[PathBuf]) -> Result<PathBuf> {
+/// Returns the template directory, and builds it if it is missing.
+pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]) -> Result<PathBuf> {
     let mut key = Key::new("template 1").with(programs.containerd.to_string_lossy().as_bytes());
     for archive in archives {
         // The archive's name contains the hash of its inputs.
@@ -29,7 +29,7 @@ pub(crate) fn ensure(cache: &Cache, programs: &Programs, archives: &[PathBuf]) -
     }
     cache.ensure("template", "containerd", &key, "", |directory| {
         fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
-        let server = Server::start(cache, programs, directory)?;
+        let server = Containerd::start(cache, programs, directory)?;
         for archive in archives {
             let mut import = Command::new(programs.containerd.join("ctr"));
             import.arg("--address").arg(&server.socket);
@@ -41,7 +41,7 @@ pub(crate) fn ensure(cache: &Cache, programs: &Programs, archives: &[PathBuf]) -
     })
 }
 
-/// Gives a node its own copy, unless it has one.
+/// Gives a node its own copy of the template, unless it already has one.
 pub(crate) fn copy(template: &Path, node: &Path) -> Result<()> {
     if node.join("io.containerd.metadata.v1.bolt").exists() {
         return Ok(());
@@ -76,15 +76,15 @@ fn copy_below(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A containerd that only imports.
-struct Server {
+/// A temporary containerd that imports the images.
+struct Containerd {
     child: Child,
     socket: PathBuf,
     _scratch: tempfile::TempDir,
 }
 
-impl Server {
-    fn start(cache: &Cache, programs: &Programs, root: &Path) -> Result<Self> {
+impl Containerd {
+    fn start(cache: &Cache, programs: &RigPrograms, root: &Path) -> Result<Self> {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for containerd")?;
         let socket = scratch.path().join("socket");
         let config = scratch.path().join("config.toml");
@@ -110,9 +110,9 @@ impl Server {
         let started = Instant::now();
         while UnixStream::connect(&server.socket).is_err() {
             let ended = server.child.try_wait().context("watching containerd")?.is_some();
-            if ended || started.elapsed() > LIMIT {
+            if ended || started.elapsed() > TIMEOUT {
                 let log = fs::read_to_string(server.socket.with_file_name("log")).unwrap_or_default();
-                ensure!(false, "containerd does not start:\n  {}", command::last_lines(&log, 25));
+                bail!("containerd does not start:\n  {}", command::last_lines(&log, 25));
             }
             thread::sleep(Duration::from_millis(50));
         }
@@ -128,16 +128,13 @@ impl Server {
         {
             rustix::process::kill_process(pid, rustix::process::Signal::TERM).context("ending containerd")?;
         }
-        let started = Instant::now();
-        while self.child.try_wait().context("waiting for containerd")?.is_none() {
-            ensure!(started.elapsed() < LIMIT, "containerd does not end");
-            thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        command::wait_until(TIMEOUT, Duration::from_millis(20), "containerd does not end", || {
+            Ok(self.child.try_wait().context("waiting for containerd")?.is_some())
+        })
     }
 }
 
-impl Drop for Server {
+impl Drop for Containerd {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,7 +1,7 @@
 //! The address plan of the rig, for IPv4 and IPv6.
 //!
-//! Pods, Services and Node objects have only the chosen families. The bridge between the nodes always has IPv4 as well,
-//! by which the rig's own programs reach the API server.
+//! Pods, Services and Node objects have only the chosen families. The bridge between the nodes always has
+//! IPv4 too, because the rig's own programs use it to reach the API server.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ pub(crate) enum Stack {
     #[default]
     Ipv4,
     Ipv6,
-    /// IPv4 first, and IPv6.
+    /// Both families, with IPv4 as the primary one.
     Dual,
 }
 
@@ -32,7 +32,7 @@ impl Stack {
         if self == Self::Ipv4 { self } else { Self::Dual }.families()
     }
 
-    /// One value for each family, between commas, as the flags of Kubernetes take them.
+    /// Joins one value per family with commas, the format of Kubernetes flags.
     pub(crate) fn join(self, value: impl Fn(&Family) -> String) -> String {
         self.families().iter().map(value).collect::<Vec<_>>().join(",")
     }
@@ -41,19 +41,19 @@ impl Stack {
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Family {
-    /// Its name in Kubernetes.
+    /// The `addressType` of an EndpointSlice.
     pub(crate) name: &'static str,
-    /// The API server on the bridge.
+    /// The API server's address on the bridge.
     pub(crate) control: &'static str,
-    /// CoreDNS on the bridge.
+    /// The address of CoreDNS on the bridge.
     pub(crate) dns: &'static str,
     /// The length of the bridge's prefix.
     pub(crate) prefix: u8,
     pub(crate) pods: &'static str,
     pub(crate) services: &'static str,
-    /// The Service `kubernetes`.
+    /// The cluster IP of the Service `kubernetes`.
     pub(crate) first_service: &'static str,
-    /// The Service `kube-dns`.
+    /// The cluster IP of the Service `kube-dns`.
     pub(crate) dns_service: &'static str,
     pub(crate) default_route: &'static str,
     /// Settings below `/proc/sys/net` that every network namespace of the rig needs.
@@ -83,7 +83,7 @@ pub(crate) const V6: Family = Family {
     first_service: "fd00:203::1",
     dns_service: "fd00:203::10",
     default_route: "::/0",
-    // The search for duplicate addresses would make each new address unusable for a second.
+    // Duplicate address detection would make each new address unusable for a second.
     sysctls: &[("ipv6/conf/all/forwarding", "1"), ("ipv6/conf/default/accept_dad", "0")],
 };
 
@@ -94,7 +94,7 @@ impl Family {
         if *self == V4 { format!("10.201.0.{host}") } else { format!("fd00:201::{host}") }
     }
 
-    /// The addresses of a node's pods.
+    /// The pod CIDR of a node.
     pub(crate) fn pods_of(&self, number: u8) -> String {
         if *self == V4 { format!("10.202.{number}.0/24") } else { format!("fd00:202:{number}::/64") }
     }

@@ -1,15 +1,17 @@
-//! Makes the API server answer pods late or with errors. A relay in the network of the control plane receives their
-//! connections. It ends TLS with the certificate of the API server, and passes requests on with the tokens that
-//! identify the pods. Nodes and administrators still reach the API server itself.
+//! Delays or refuses the requests that pods send to the API server.
 //!
-//! Each connection has one request, so that the relay need not find the end of an answer.
+//! Their connections are redirected to a relay in the control plane's network. The relay terminates TLS with
+//! the API server's certificate, and forwards each request with the pod's own token. Nodes and administrators
+//! still reach the API server directly.
+//!
+//! A connection carries only one request, so that the relay does not have to find the end of a response.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
@@ -19,48 +21,45 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, Server
 use serde_json::json;
 
 use super::addresses::V4;
-use super::layout::{API_PORT, CONTROL_ADDRESS, Layout, control_netns};
+use super::layout::{API_PORT, CONTROL_ADDRESS, RigLayout, control_netns};
 use super::process::{Service, recorded};
+use super::relay;
+use crate::command::wait_until;
 use crate::{checkout, command};
 
-/// The name of the relay among the programs of the rig.
+/// The name of the relay's process record and log.
 const NAME: &str = "api-faults";
-/// Where it listens.
 const PORT: u16 = 6444;
 /// The nftables table that redirects pods to the relay.
 const TABLE: &str = "matriarch_answers";
-/// How long the relay may take to start, and to end.
-const DEATH: Duration = Duration::from_secs(5);
-/// The delay of [`ApiFault::Slow`].
-const LATE: Duration = Duration::from_secs(2);
-/// With [`ApiFault::Failing`] one request of this many fails.
-const FAILS: u64 = 3;
-/// The longest head of a request that is read.
-const LONGEST_HEAD: usize = 1 << 16;
+/// How long the relay may take to start or to stop.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const DELAY: Duration = Duration::from_secs(2);
+/// With [`ApiFault::Failing`], one in this many requests fails.
+const FAILURE_RATIO: u64 = 3;
+const MAX_HEAD_BYTES: usize = 1 << 16;
 
-/// What is wrong with the answers that pods get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum ApiFault {
-    /// Each answer comes two seconds late; the request itself takes effect at once.
+    /// Each response is delayed by two seconds. The request itself takes effect at once.
     Slow,
-    /// One request of three is refused with 409, 429 or 500.
+    /// One in three requests is refused with 409, 429 or 500.
     Failing,
 }
 
 /// Redirects all pods to the relay. Their open connections end with the next packet that they send.
-pub(crate) fn inject(layout: &Layout, fault: ApiFault) -> Result<()> {
+pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     clear(layout)?;
     let own = checkout::own_program()?.to_string_lossy().into_owned();
     let fault = if fault == ApiFault::Slow { "slow" } else { "failing" };
     let command = [own.as_str(), "rig", "answer", fault].map(str::to_owned).to_vec();
     Service { name: NAME, netns: Some(&control_netns()), command }.ensure(layout)?;
-    let started = Instant::now();
-    while !inside(&["ss", "-Hltn", &format!("sport = :{PORT}")])?.contains("LISTEN") {
-        ensure!(started.elapsed() < DEATH, "the relay does not listen");
-        thread::sleep(Duration::from_millis(10));
-    }
-    // Connections that the kernel knows would keep their old route. The command fails when there are none, which is
-    // fine.
+    wait_until(TIMEOUT, POLL_INTERVAL, "the relay does not listen", || {
+        Ok(inside(&["ss", "-Hltn", &format!("sport = :{PORT}")])?.contains("LISTEN"))
+    })?;
+    // Flush connection tracking, or open connections would bypass the relay. The command fails if there are
+    // none, which is harmless.
     let _ = inside(&["conntrack", "-D", "-p", "tcp", "--dport", &API_PORT.to_string()]);
     nft(&format!(
         "add table ip {TABLE}; add chain ip {TABLE} in {{ type nat hook prerouting priority -100; }}; \
@@ -69,22 +68,17 @@ pub(crate) fn inject(layout: &Layout, fault: ApiFault) -> Result<()> {
     ))
 }
 
-/// Ends the fault: pods reach the API server itself again.
-pub(crate) fn clear(layout: &Layout) -> Result<()> {
+/// Ends the fault, so that pods reach the API server directly again.
+pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     let Some(relay) = recorded(layout, NAME) else { return Ok(()) };
     // Deleting a table that does not exist is an error, so it is added first.
     nft(&format!("add table ip {TABLE}; delete table ip {TABLE}"))?;
     relay.signal(Signal::KILL);
-    let started = Instant::now();
-    while relay.alive() {
-        ensure!(started.elapsed() < DEATH, "the relay does not die");
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_until(TIMEOUT, POLL_INTERVAL, "the relay does not die", || Ok(!relay.alive()))?;
     crate::cache::remove(&layout.path(&format!("process/{NAME}.json")))
 }
 
-/// Whether no fault is active.
-pub(crate) fn none_active(layout: &Layout) -> bool {
+pub(crate) fn none_active(layout: &RigLayout) -> bool {
     recorded(layout, NAME).is_none()
 }
 
@@ -100,36 +94,20 @@ fn inside(arguments: &[&str]) -> Result<String> {
 }
 
 /// Runs the relay until it is killed.
-pub(crate) fn run(layout: &Layout, fault: ApiFault) -> Result<std::convert::Infallible> {
-    let tls = Arc::new(Tls::read(layout)?);
+pub(crate) fn run(layout: &RigLayout, fault: ApiFault) -> Result<std::convert::Infallible> {
+    let tls = RelayTls::read(layout)?;
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("listening")?;
-    loop {
-        match listener.accept() {
-            Ok((near, _)) => {
-                let tls = Arc::clone(&tls);
-                thread::spawn(move || {
-                    let answered = tls.accept(near).and_then(|near| answer(near, || tls.connect(), fault));
-                    if let Err(error) = answered {
-                        eprintln!("{error:#}");
-                    }
-                });
-            }
-            Err(error) => {
-                eprintln!("accepting: {error}");
-                thread::sleep(Duration::from_millis(100));
-            }
-        }
-    }
+    relay::serve(&listener, move |near| answer(tls.accept(near)?, || tls.connect(), fault))
 }
 
-/// TLS settings for pods and for the API server.
-struct Tls {
+/// The TLS settings toward pods (`near`) and toward the API server (`far`).
+struct RelayTls {
     near: Arc<ServerConfig>,
     far: Arc<ClientConfig>,
 }
 
-impl Tls {
-    fn read(layout: &Layout) -> Result<Self> {
+impl RelayTls {
+    fn read(layout: &RigLayout) -> Result<Self> {
         let certificates = |file: &str| -> Result<Vec<CertificateDer<'static>>> {
             let read = CertificateDer::pem_file_iter(layout.pki(file)).and_then(Iterator::collect);
             read.with_context(|| format!("reading {file}"))
@@ -165,39 +143,39 @@ impl Tls {
     }
 }
 
-/// Reads one request, and answers it or passes it on.
+/// Reads one request from `near`, and refuses it or forwards it to `far`.
 fn answer<F: Read + Write>(
     mut near: impl Read + Write,
     far: impl FnOnce() -> Result<F>,
     fault: ApiFault,
 ) -> Result<()> {
-    let Some((head, body)) = request(&mut near)? else { return Ok(()) };
+    let Some((head, body)) = read_request(&mut near)? else { return Ok(()) };
     let chance = RandomState::new().build_hasher().finish();
-    if fault == ApiFault::Failing && chance.is_multiple_of(FAILS) {
-        return near.write_all(refusal(&head, chance / FAILS).as_bytes()).context("refusing");
+    if fault == ApiFault::Failing && chance.is_multiple_of(FAILURE_RATIO) {
+        return near.write_all(refusal(&head, chance / FAILURE_RATIO).as_bytes()).context("refusing");
     }
     let mut far = far()?;
-    far.write_all(closing(&head).as_bytes())?;
+    far.write_all(with_connection_close(&head).as_bytes())?;
     far.write_all(&body)?;
     far.flush()?;
     if fault == ApiFault::Slow {
-        thread::sleep(LATE);
+        thread::sleep(DELAY);
     }
     match io::copy(&mut far, &mut near) {
-        // Some clients close the connection without ending TLS first; their request was complete.
+        // The API server may close the connection without a TLS `close_notify` after a complete response.
         Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(error).context("passing an answer on"),
         _ => Ok(()),
     }
 }
 
-/// Head and body; none when the client sends nothing.
-fn request(near: &mut impl Read) -> Result<Option<(String, Vec<u8>)>> {
+/// Returns the head and the body of a request, or `None` if the client sends nothing.
+fn read_request(near: &mut impl Read) -> Result<Option<(String, Vec<u8>)>> {
     let mut read = Vec::new();
     let end = loop {
         if let Some(at) = read.windows(4).position(|window| window == b"\r\n\r\n") {
             break at + 4;
         }
-        ensure!(read.len() < LONGEST_HEAD, "a request with too long a head");
+        ensure!(read.len() < MAX_HEAD_BYTES, "a request with too long a head");
         let mut some = [0; 4096];
         match near.read(&mut some).context("reading a request")? {
             0 if read.is_empty() => return Ok(None),
@@ -207,27 +185,27 @@ fn request(near: &mut impl Read) -> Result<Option<(String, Vec<u8>)>> {
     };
     let mut body = read.split_off(end);
     let head = String::from_utf8(read).context("a head that is no text")?;
-    ensure!(value(&head, "transfer-encoding").is_none(), "a request of unknown length");
-    let length: usize = value(&head, "content-length").map_or(Ok(0), str::parse)?;
+    ensure!(header(&head, "transfer-encoding").is_none(), "a request of unknown length");
+    let length: usize = header(&head, "content-length").map_or(Ok(0), str::parse)?;
     let missing = u64::try_from(length.saturating_sub(body.len()))?;
     near.take(missing).read_to_end(&mut body).context("reading a request's body")?;
     ensure!(body.len() == length, "a request with {} of {length} bytes", body.len());
     Ok(Some((head, body)))
 }
 
-fn value<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     let mut fields = head.lines().filter_map(|line| line.split_once(':'));
     fields.find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
 }
 
-/// The head with a request to close the connection after the answer.
-fn closing(head: &str) -> String {
+/// Replaces the `Connection` header with `Connection: close`.
+fn with_connection_close(head: &str) -> String {
     let kept = |line: &&str| !line.is_empty() && !line.to_ascii_lowercase().starts_with("connection:");
     let lines: Vec<&str> = head.lines().filter(kept).chain(["Connection: close", "", ""]).collect();
     lines.join("\r\n")
 }
 
-/// One of three errors as the API server writes them. Only a request that changes something can get a conflict.
+/// Returns one of three error responses in the API server's format. A GET never gets a conflict.
 fn refusal(head: &str, chance: u64) -> String {
     let (code, reason) = match chance % 3 {
         0 if !head.starts_with("GET ") => (409, "Conflict"),
@@ -252,7 +230,7 @@ mod tests {
 
     use super::*;
 
-    /// What was written, and what there is to read.
+    /// An in-memory connection.
     #[derive(Debug, Default)]
     struct Pipe {
         incoming: Cursor<Vec<u8>>,
@@ -280,14 +258,14 @@ mod tests {
         }
     }
 
-    const ASKED: &str =
+    const REQUEST: &str =
         "PATCH /apis HTTP/1.1\r\nHost: h\r\nConnection: keep-alive\r\ncontent-length: 4\r\n\r\nbody";
 
     #[test]
     fn a_request_is_passed_on_whole_or_refused() {
         let (mut passed, mut refused) = (0, 0);
         while passed == 0 || refused == 0 {
-            let (mut near, mut far) = (Pipe::of(ASKED), Pipe::of("HTTP/1.1 200 OK\r\n\r\nanswer"));
+            let (mut near, mut far) = (Pipe::of(REQUEST), Pipe::of("HTTP/1.1 200 OK\r\n\r\nanswer"));
             answer(&mut near, || Ok(&mut far), ApiFault::Failing).unwrap();
             let (asked, answered) =
                 (String::from_utf8(far.written).unwrap(), String::from_utf8(near.written).unwrap());
@@ -305,15 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn half_a_request_is_none() {
-        let of = |text: &str| request(&mut &mut Pipe::of(text));
+    fn a_truncated_request_is_an_error() {
+        let of = |text: &str| read_request(&mut &mut Pipe::of(text));
         assert!(of("").unwrap().is_none());
         assert!(of("GET / HTTP/1.1\r\n").is_err());
         assert!(of("PUT / HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf").is_err());
     }
 
     #[test]
-    fn who_only_reads_has_no_conflict() {
+    fn a_get_never_gets_a_conflict() {
         assert!(refusal("GET / HTTP/1.1", 0).starts_with("HTTP/1.1 500 "));
         assert!(refusal("PUT / HTTP/1.1", 0).starts_with("HTTP/1.1 409 "));
     }

@@ -1,40 +1,40 @@
-//! The first process of a node: creates the file systems of the node, starts containerd, kube-proxy and the kubelet,
-//! restarts each when it ends, and reaps orphaned processes.
+//! PID 1 of a node. It mounts the node's file systems, starts containerd, kube-proxy and the kubelet,
+//! restarts them when they exit, and reaps orphans.
 //!
-//! It never ends by itself. When it is killed, the kernel ends everything in the node.
+//! It runs until it is killed, and then the kernel kills every other process of the node.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::mount::{MountFlags, MountPropagationFlags};
 use rustix::process::WaitOptions;
 
-use super::cgroup;
-use super::layout::{Layout, Node, VOLUMES_IN_NODE, host_cgroup};
+use super::layout::{RigLayout, RigNode, VOLUMES_IN_NODE, host_cgroup};
+use super::{cgroup, process};
+use crate::command::wait_until;
 
 const SOCKET: &str = "/run/containerd/containerd.sock";
 /// How long containerd may take to listen, including the clean-up after a power cut.
-const LISTENING: Duration = Duration::from_secs(60);
-/// A program that ends is started again after this.
-const PACE: Duration = Duration::from_secs(1);
+const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(60);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs the node; returns only with an error.
+/// Runs the node. Returns only on an error.
 pub(crate) fn run(
-    layout: &Layout,
-    node: Node,
+    layout: &RigLayout,
+    node: RigNode,
     kube: &Path,
     containerd: &Path,
 ) -> Result<std::convert::Infallible> {
     ensure!(std::process::id() == 1, "only the first process of a node boots it");
-    // By the PID outside: the control group files do not use the numbers of the new PID namespace.
+    // PID 0 stands for the process that writes to `cgroup.procs`, whichever PID namespace it is in.
     cgroup::join(&host_cgroup(), 0)?;
-    file_systems(layout, node)?;
+    mount_file_systems(layout, node)?;
     rustix::system::sethostname(node.name().as_bytes()).context("naming the node")?;
 
     let home = layout.node(node);
@@ -47,52 +47,45 @@ pub(crate) fn run(
         log: layout.log(&format!("{log}-{name}")),
         path: format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", containerd.display()),
     };
+    let file = |name: &str| home.join(name).display().to_string();
+    let kubelet = [
+        "kubelet".into(),
+        format!("--config={}", file("kubelet.json")),
+        format!("--kubeconfig={}", kubeconfig.display()),
+        format!("--hostname-override={name}"),
+        format!("--node-ip={}", stack.join(|family| family.node(node.0))),
+        format!(
+            "--node-labels=topology.kubernetes.io/zone={},topology.kubernetes.io/region=rig",
+            node.zone()
+        ),
+    ];
     let components = [
         component(
             &containerd.join("containerd"),
-            &["--config".into(), home.join("containerd.toml").to_string_lossy().into_owned()],
+            &["--config".into(), file("containerd.toml")],
             "containerd",
         ),
-        component(
-            kube,
-            &["kube-proxy".into(), format!("--config={}", home.join("proxy.json").display())],
-            "kube-proxy",
-        ),
-        component(
-            kube,
-            &[
-                "kubelet".into(),
-                format!("--config={}", home.join("kubelet.json").display()),
-                format!("--kubeconfig={}", kubeconfig.display()),
-                format!("--hostname-override={name}"),
-                format!("--node-ip={}", stack.join(|family| family.node(node.0))),
-                format!(
-                    "--node-labels=topology.kubernetes.io/zone={},topology.kubernetes.io/region=rig",
-                    node.zone()
-                ),
-            ],
-            "kubelet",
-        ),
+        component(kube, &["kube-proxy".into(), format!("--config={}", file("proxy.json"))], "kube-proxy"),
+        component(kube, &kubelet, "kubelet"),
     ];
     let mut running = BTreeMap::new();
     for (index, component) in components.iter().enumerate() {
-        running.insert(component.start()?, index);
+        running.insert(component.start()?, component);
         if index == 0 {
-            listening()?;
+            wait_until(CONTAINERD_TIMEOUT, Duration::from_millis(50), "containerd does not listen", || {
+                Ok(UnixStream::connect(SOCKET).is_ok())
+            })?;
         }
     }
     loop {
         match rustix::process::wait(WaitOptions::empty()) {
             Ok(Some((pid, _))) => {
-                if let Some(component) = running
-                    .remove(&pid.as_raw_nonzero().get())
-                    .and_then(|index| Some((index, components.get(index)?)))
-                {
-                    thread::sleep(PACE);
-                    running.insert(component.1.start()?, component.0);
+                if let Some(component) = running.remove(&pid.as_raw_nonzero().get()) {
+                    thread::sleep(RESTART_DELAY);
+                    running.insert(component.start()?, component);
                 }
             }
-            Ok(None) | Err(_) => thread::sleep(PACE),
+            Ok(None) | Err(_) => thread::sleep(RESTART_DELAY),
         }
     }
 }
@@ -105,45 +98,23 @@ struct Component {
 }
 
 impl Component {
-    /// Starts the program and returns its number.
+    /// Starts the program and returns its PID.
     fn start(&self) -> Result<i32> {
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .with_context(|| format!("opening {}", self.log.display()))?;
-        let child = Command::new(&self.program)
-            .args(&self.arguments)
-            .env_clear()
-            .env("PATH", &self.path)
-            .env("HOME", "/root")
-            .stdin(Stdio::null())
-            .stderr(log.try_clone().context("copying a descriptor")?)
-            .stdout(log)
-            .spawn()
-            .with_context(|| format!("starting {}", self.program.display()))?;
-        i32::try_from(child.id()).context("a process number out of range")
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).env_clear().env("PATH", &self.path).env("HOME", "/root");
+        process::spawn_with_log(&mut command, &self.log)
     }
 }
 
-fn listening() -> Result<()> {
-    let started = Instant::now();
-    while UnixStream::connect(SOCKET).is_err() {
-        ensure!(started.elapsed() < LISTENING, "containerd does not listen");
-        thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
-}
-
-/// Gives the node its own /run, /var/log and /var/lib/kubelet. Everything it keeps lies in its home.
-fn file_systems(layout: &Layout, node: Node) -> Result<()> {
+/// Gives the node its own /run, /var/log and /var/lib/kubelet. The directories that must survive a reboot are
+/// bind mounts from the node's home directory.
+fn mount_file_systems(layout: &RigLayout, node: RigNode) -> Result<()> {
     let home = layout.node(node);
     let all = MountPropagationFlags::REC;
     rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | all)
         .context("leaving the machine's mounts")?;
-    for (directory, mode) in [("/run", "mode=0755"), ("/var/log", "mode=0755")] {
-        let options = std::ffi::CString::new(mode).context("mount options")?;
-        rustix::mount::mount("tmpfs", directory, "tmpfs", MountFlags::empty(), Some(options.as_c_str()))
+    for directory in ["/run", "/var/log"] {
+        rustix::mount::mount("tmpfs", directory, "tmpfs", MountFlags::empty(), Some(c"mode=0755"))
             .with_context(|| format!("mounting {directory}"))?;
     }
     for (kept, seen) in [
@@ -158,6 +129,6 @@ fn file_systems(layout: &Layout, node: Node) -> Result<()> {
     for directory in ["/run/containerd", "/run/netns", "/run/lock"] {
         fs::create_dir_all(directory).with_context(|| format!("creating {directory}"))?;
     }
-    // What the kubelet mounts must be seen by containers, and nothing outside the node sees any of it.
+    // Containers must see the kubelet's mounts. Nothing propagates to the host, because of `PRIVATE` above.
     rustix::mount::mount_change("/", MountPropagationFlags::SHARED | all).context("sharing the node's mounts")
 }

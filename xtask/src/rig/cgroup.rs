@@ -1,6 +1,7 @@
-//! Control groups: one for the programs of the rig, and one for the pods of each node. `down` ends only processes in
-//! them; they freeze the pods of a node; and they separate the kubelets of one machine, which would otherwise kill the
-//! pods of each other as orphans.
+//! The rig's control groups: one for its own programs, and one for the pods of each node.
+//!
+//! They let `down` find the rig's processes, and let a test freeze the pods of a node. They also separate the
+//! kubelets, which would otherwise kill each other's pods as orphans.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,17 +9,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::layout::{EVERY_RIG, cgroup_prefix};
-use super::process::Identity;
+use super::process::ProcessIdentity;
 
 /// Where the control groups of this machine are mounted.
-enum Mounted {
+enum CgroupMounts {
     /// cgroup v1: one tree per controller, and possibly a v2 tree without controllers.
-    Many(Vec<PathBuf>, Option<PathBuf>),
+    V1(Vec<PathBuf>, Option<PathBuf>),
     /// cgroup v2: one tree for all controllers.
-    One(PathBuf),
+    V2(PathBuf),
 }
 
-fn mounted() -> Mounted {
+fn mounted() -> CgroupMounts {
     let table = fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mut many = Vec::new();
     let mut one = None;
@@ -31,24 +32,24 @@ fn mounted() -> Mounted {
         }
     }
     match (many.is_empty(), one) {
-        (true, Some(path)) => Mounted::One(path),
-        (_, one) => Mounted::Many(many, one),
+        (true, Some(path)) => CgroupMounts::V2(path),
+        (_, one) => CgroupMounts::V1(many, one),
     }
 }
 
 /// The trees that have controllers.
 fn trees() -> Vec<PathBuf> {
     match mounted() {
-        Mounted::Many(trees, _) => trees,
-        Mounted::One(tree) => vec![tree],
+        CgroupMounts::V1(trees, _) => trees,
+        CgroupMounts::V2(tree) => vec![tree],
     }
 }
 
-/// All trees: runc makes its groups in the one without controllers, too.
+/// Includes the v2 tree without controllers, in which runc creates groups too.
 fn every_tree() -> Vec<PathBuf> {
     match mounted() {
-        Mounted::Many(trees, one) => trees.into_iter().chain(one).collect(),
-        Mounted::One(tree) => vec![tree],
+        CgroupMounts::V1(trees, one) => trees.into_iter().chain(one).collect(),
+        CgroupMounts::V2(tree) => vec![tree],
     }
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn create(name: &str) -> Result<()> {
             }
         }
     }
-    if let Mounted::One(tree) = mounted() {
+    if let CgroupMounts::V2(tree) = mounted() {
         let available = fs::read_to_string(tree.join("cgroup.controllers")).unwrap_or_default();
         for controller in available.split_whitespace() {
             // If the host does not delegate a controller, pods run without it.
@@ -90,16 +91,16 @@ pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// The processes in and below the control groups of this name, or in all of ours for [`cgroup_prefix`].
-pub(crate) fn processes(name: &str) -> Vec<Identity> {
+/// Returns the processes in and below the groups that [`roots`] selects.
+pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     let mut found = Vec::new();
     for root in roots(name) {
         walk(&root, &mut |group| {
             let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-            // 0 is a process of another PID namespace, which cannot be one of ours.
+            // A process of another PID namespace is listed as 0. It cannot belong to the rig.
             found.extend(
                 text.split_whitespace()
-                    .filter_map(|pid| Identity::of(pid.parse().ok().filter(|pid| *pid > 0)?)),
+                    .filter_map(|pid| ProcessIdentity::of(pid.parse().ok().filter(|pid| *pid > 0)?)),
             );
         });
     }
@@ -108,20 +109,20 @@ pub(crate) fn processes(name: &str) -> Vec<Identity> {
     found
 }
 
-/// Stops or continues every process below a control group at once.
+/// Freezes or thaws all processes below a control group.
 pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
     let (path, word) = match mounted() {
-        Mounted::Many(trees, _) => {
+        CgroupMounts::V1(trees, _) => {
             let tree =
                 trees.into_iter().find(|tree| tree.ends_with("freezer")).context("no freezer is mounted")?;
             (tree.join(name).join("freezer.state"), if frozen { "FROZEN" } else { "THAWED" })
         }
-        Mounted::One(tree) => (tree.join(name).join("cgroup.freeze"), if frozen { "1" } else { "0" }),
+        CgroupMounts::V2(tree) => (tree.join(name).join("cgroup.freeze"), if frozen { "1" } else { "0" }),
     };
     fs::write(&path, word).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Thaws all our control groups of this name, because in cgroup v1 a frozen process cannot even be killed.
+/// Thaws all groups in and below [`roots`]. In cgroup v1, a frozen process cannot even be killed.
 pub(crate) fn thaw_all(name: &str) {
     for root in roots(name) {
         walk(&root, &mut |group| {
@@ -131,7 +132,6 @@ pub(crate) fn thaw_all(name: &str) {
     }
 }
 
-/// Whether the pods of a node are stopped.
 pub(crate) fn frozen(name: &str) -> bool {
     trees().iter().any(|tree| {
         let read = |file| fs::read_to_string(tree.join(name).join(file)).unwrap_or_default();
@@ -152,7 +152,7 @@ pub(crate) fn remove(name: &str) -> Vec<PathBuf> {
     left
 }
 
-/// Whether there is a control group of any rig, of this name or another.
+/// Whether any rig on this machine, this one included, has a control group.
 pub(crate) fn of_any_rig() -> bool {
     every_tree().iter().any(|tree| {
         let mut entries = fs::read_dir(tree).into_iter().flatten().filter_map(Result::ok);
@@ -160,7 +160,7 @@ pub(crate) fn of_any_rig() -> bool {
     })
 }
 
-/// The control groups of one name, or all of ours for [`cgroup_prefix`].
+/// Returns the group `name` in every tree. If `name` is [`cgroup_prefix`], returns all groups of this rig.
 fn roots(name: &str) -> Vec<PathBuf> {
     debug_assert!(name.starts_with(&cgroup_prefix()), "only our own control groups are ever touched");
     let all = name == cgroup_prefix();
@@ -175,7 +175,7 @@ fn roots(name: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Visits a directory after everything below it.
+/// Visits a directory tree, children before their parent.
 fn walk(directory: &Path, visit: &mut impl FnMut(&Path)) {
     for entry in fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok) {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -1,5 +1,5 @@
-//! The control plane: etcd, the API server, the controller manager, the scheduler, CoreDNS and the provisioner
-//! of volumes, each a process in the control plane's network, and the objects that make them a cluster.
+//! Starts the control plane: etcd, the API server, the controller manager, the scheduler, CoreDNS and the
+//! volume provisioner. Each is a process in the control plane's network namespace.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
@@ -10,37 +10,36 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::addresses::Family;
-use super::layout::{API_PORT, Layout, Setup, VOLUMES_IN_NODE, control_netns, write};
+use super::layout::{API_PORT, RigLayout, Setup, VOLUMES_IN_NODE, control_netns, write};
 use super::net;
 use super::process::{self, Service};
-use crate::golang::Programs;
+use crate::golang::RigPrograms;
 use crate::{checkout, command};
 
-/// How long the API server may take from start to ready; four seconds is usual.
-const READY: Duration = Duration::from_secs(120);
-/// The components without which no pod is ever started, in the order of their start.
+/// How long etcd or the API server may take to become ready. The API server usually needs four seconds.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// All components, in the order in which they start.
 const COMPONENTS: [&str; 7] =
     ["relay", "etcd", "apiserver", "controller-manager", "scheduler", "coredns", "provisioner"];
-/// How many of them a rig without nodes has: those that only serve pods are left out.
+/// A rig without nodes runs only this many of [`COMPONENTS`], because the rest only serve pods.
 const WITHOUT_NODES: usize = 4;
 
-/// The components that this rig consists of, in the order of their start.
 pub(crate) fn components(setup: &Setup) -> &'static [&'static str] {
     if setup.nodes == 0 { COMPONENTS.get(..WITHOUT_NODES).unwrap_or(&COMPONENTS) } else { &COMPONENTS }
 }
 
-/// Starts what does not run yet and waits until the API server is ready.
-pub(crate) fn ensure(layout: &Layout, setup: &Setup) -> Result<()> {
+/// Starts the components that are not running, and waits until the API server is ready.
+pub(crate) fn ensure(layout: &RigLayout, setup: &Setup) -> Result<()> {
     let programs = &setup.programs;
     relay(layout, setup)?;
     start(layout, "etcd", etcd(layout, programs, setup))?;
-    wait(layout, "etcd", READY, || {
+    wait(layout, "etcd", || {
         net::within(&control_netns(), || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, 2379)).map(drop).context("reaching its port")
         })
     })?;
     start(layout, "apiserver", apiserver(layout, programs, setup)?)?;
-    wait(layout, "apiserver", READY, || {
+    wait(layout, "apiserver", || {
         let mut ready = kubectl(layout, programs);
         ready.args(["get", "--raw", "/readyz", "--request-timeout=2s"]);
         command::output(&mut ready).map(drop)
@@ -55,28 +54,23 @@ pub(crate) fn ensure(layout: &Layout, setup: &Setup) -> Result<()> {
     start(layout, "provisioner", provisioner(layout, programs))
 }
 
-/// Makes sure that nothing has died since it was started.
-pub(crate) fn all_alive(layout: &Layout, setup: &Setup) -> Result<()> {
+/// Fails if a component has died.
+pub(crate) fn all_alive(layout: &RigLayout, setup: &Setup) -> Result<()> {
     for component in components(setup) {
-        let alive = process::recorded(layout, component).is_some_and(process::Identity::alive);
+        let alive = process::running(layout, component).is_some();
         ensure!(alive, "{component} died; the end of its log:\n  {}", end_of_log(layout, component));
     }
     Ok(())
 }
 
-/// Waits until `check` succeeds. When the time is over or the program has died, the error says which program,
-/// what was wrong last, and shows the end of its log.
-pub(crate) fn wait(
-    layout: &Layout,
-    component: &str,
-    limit: Duration,
-    mut check: impl FnMut() -> Result<()>,
-) -> Result<()> {
+/// Waits until `check` succeeds. If the component dies or time runs out, the error includes the last failure
+/// of `check` and the end of the component's log.
+fn wait(layout: &RigLayout, component: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
     let started = Instant::now();
     loop {
         let Err(error) = check() else { return Ok(()) };
-        let alive = process::recorded(layout, component).is_some_and(process::Identity::alive);
-        if !alive || started.elapsed() > limit {
+        let alive = process::running(layout, component).is_some();
+        if !alive || started.elapsed() > READY_TIMEOUT {
             let what = if alive { "did not become ready" } else { "died" };
             bail!("{component} {what}: {error:#}\nthe end of its log:\n  {}", end_of_log(layout, component));
         }
@@ -84,8 +78,7 @@ pub(crate) fn wait(
     }
 }
 
-/// The last lines that a program wrote.
-pub(crate) fn end_of_log(layout: &Layout, component: &str) -> String {
+pub(crate) fn end_of_log(layout: &RigLayout, component: &str) -> String {
     match std::fs::read(layout.log(component)) {
         Ok(log) => command::last_lines(&String::from_utf8_lossy(&log), 25),
         Err(error) => format!("(no log: {error})"),
@@ -93,14 +86,14 @@ pub(crate) fn end_of_log(layout: &Layout, component: &str) -> String {
 }
 
 /// `kubectl` as the administrator, through the relay.
-pub(crate) fn kubectl(layout: &Layout, programs: &Programs) -> std::process::Command {
+pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::process::Command {
     let mut kubectl = command::command(&programs.kube, ["kubectl"]);
     kubectl.env("KUBECONFIG", layout.kubeconfig());
     kubectl
 }
 
 /// Creates or updates objects.
-pub(crate) fn apply(layout: &Layout, programs: &Programs, objects: &Value) -> Result<()> {
+fn apply(layout: &RigLayout, programs: &RigPrograms, objects: &Value) -> Result<()> {
     let mut apply = kubectl(layout, programs);
     apply.args(["apply", "--server-side", "--force-conflicts", "--field-manager=rig", "-f", "-"]);
     command::feed(&mut apply, objects.to_string().as_bytes())
@@ -108,18 +101,18 @@ pub(crate) fn apply(layout: &Layout, programs: &Programs, objects: &Value) -> Re
         .context("creating the rig's own objects")
 }
 
-fn start(layout: &Layout, name: &str, command: Vec<String>) -> Result<()> {
-    Service { name, netns: Some(&control_netns()), command }.ensure(layout).map(drop)
+fn start(layout: &RigLayout, name: &str, command: Vec<String>) -> Result<()> {
+    Service { name, netns: Some(&control_netns()), command }.ensure(layout)
 }
 
-fn relay(layout: &Layout, setup: &Setup) -> Result<()> {
+fn relay(layout: &RigLayout, setup: &Setup) -> Result<()> {
     let own = checkout::own_program()?;
     let command =
         vec![text(&own), "rig".into(), "relay".into(), "--port".into(), setup.relay_port.to_string()];
-    Service { name: "relay", netns: None, command }.ensure(layout).map(drop)
+    Service { name: "relay", netns: None, command }.ensure(layout)
 }
 
-fn etcd(layout: &Layout, programs: &Programs, setup: &Setup) -> Vec<String> {
+fn etcd(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Vec<String> {
     let mut command = vec![
         text(&programs.etcd),
         format!("--data-dir={}", text(&layout.path("etcd"))),
@@ -134,16 +127,18 @@ fn etcd(layout: &Layout, programs: &Programs, setup: &Setup) -> Vec<String> {
     command
 }
 
-fn apiserver(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<String>> {
+fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<Vec<String>> {
     let pki = |file: &str| text(&layout.pki(file));
-    // Tests count the writes of every client per minute, so the log holds each request once, when it is over.
+    // Tests count each client's writes per minute, so the audit log must list a request once, when it
+    // completes.
     write(
         layout.path("audit-policy.json"),
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
             "rules": [{"level": "None", "nonResourceURLs": ["/readyz*", "/livez*", "/healthz*"]}, {"level": "Metadata"}]})
         .to_string(),
     )?;
-    // OpenShift enables this plugin. A rig without nodes tests our own policies, whose refusals it would hide.
+    // OpenShift enables this plugin. A rig without nodes leaves it off, because it tests our admission
+    // policies, and the plugin would refuse some requests before they do.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),
@@ -180,7 +175,7 @@ fn apiserver(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<
     ])
 }
 
-fn controller_manager(layout: &Layout, programs: &Programs) -> Vec<String> {
+fn controller_manager(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
     let pki = |file: &str| text(&layout.pki(file));
     vec![
         text(&programs.kube),
@@ -196,7 +191,7 @@ fn controller_manager(layout: &Layout, programs: &Programs) -> Vec<String> {
     ]
 }
 
-fn scheduler(layout: &Layout, programs: &Programs) -> Vec<String> {
+fn scheduler(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
     vec![
         text(&programs.kube),
         "kube-scheduler".into(),
@@ -205,8 +200,8 @@ fn scheduler(layout: &Layout, programs: &Programs) -> Vec<String> {
     ]
 }
 
-/// As stock as it can be (K5): answers live 30 s, and so does the memory that there was no answer.
-fn coredns(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<String>> {
+/// Configures CoreDNS like a stock cluster, which caches both positive and negative answers for 30 s (K5).
+fn coredns(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<Vec<String>> {
     let (address, domain) = (setup.stack.first().dns, &setup.domain);
     let corefile = format!(
         ".:53 {{
@@ -230,7 +225,7 @@ fn coredns(layout: &Layout, programs: &Programs, setup: &Setup) -> Result<Vec<St
     Ok(vec![text(&programs.coredns), "-conf".into(), text(&path)])
 }
 
-fn provisioner(layout: &Layout, programs: &Programs) -> Vec<String> {
+fn provisioner(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {
     vec![
         text(&programs.kube),
         "rig-provisioner".into(),
@@ -240,7 +235,8 @@ fn provisioner(layout: &Layout, programs: &Programs) -> Vec<String> {
     ]
 }
 
-/// What a cluster's installer would create: kube-proxy's rights, DNS, the default storage class.
+/// Returns the objects that an installer would create: kube-proxy's rights, the DNS Service, and the default
+/// storage class.
 fn objects(family: &Family) -> Value {
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     json!({"apiVersion": "v1", "kind": "List", "items": [

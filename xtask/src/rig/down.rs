@@ -1,5 +1,5 @@
-//! Removes all remains of the rig: first its processes, then control groups, namespaces, mounts and files. Processes
-//! are found by recorded identity, control group or network namespace, never by name.
+//! Removes the rig: first its processes, then namespaces, control groups, mounts and files. Processes are
+//! found by recorded identity, control group or network namespace, never by name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,50 +13,49 @@ use rustix::fs::FlockOperation;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 
-use super::layout::{Layout, cgroup_prefix};
-use super::process::{Identity, all_recorded, in_netns};
+use super::layout::{RigLayout, cgroup_prefix};
+use super::process::{ProcessIdentity, all_recorded, in_netns};
 use super::{cgroup, net};
 use crate::cache::remove;
 
 /// How long killed processes and the kernel's own clean-up may take.
-const LIMIT: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for another command that starts or stops the rig.
-const TURN: Duration = Duration::from_secs(3600);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Takes the lock that a command holds while it starts or stops the rig.
-pub(crate) fn lock(layout: &Layout) -> Result<File> {
+pub(crate) fn lock(layout: &RigLayout) -> Result<File> {
     let path = layout.lock();
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
     }
     let file = File::create(&path).with_context(|| format!("opening {}", path.display()))?;
     let started = Instant::now();
-    let mut told = false;
+    let mut reported = false;
     while rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        ensure!(started.elapsed() < TURN, "somebody else has held {} for an hour", path.display());
-        if !told {
+        ensure!(started.elapsed() < LOCK_TIMEOUT, "another command has held {} for an hour", path.display());
+        if !reported {
             eprintln!("… waiting for another command that starts or ends the rig");
-            told = true;
+            reported = true;
         }
         thread::sleep(Duration::from_millis(100));
     }
     Ok(file)
 }
 
-/// Removes the rig.
-pub(crate) fn run(layout: &Layout) -> Result<()> {
+pub(crate) fn run(layout: &RigLayout) -> Result<()> {
     let _lock = lock(layout)?;
     clear(layout)?;
     eprintln!("✓ the rig is down");
     Ok(())
 }
 
-/// Removes everything; the caller holds the lock.
-pub(crate) fn clear(layout: &Layout) -> Result<()> {
+/// Removes the rig. The caller must hold the lock.
+pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     let started = Instant::now();
     loop {
         // List the processes again in each round: one may have forked before it was killed.
-        let processes = ours(layout);
+        let processes = rig_processes(layout);
         cgroup::thaw_all(&cgroup_prefix());
         for process in &processes {
             process.signal(Signal::KILL);
@@ -64,19 +63,19 @@ pub(crate) fn clear(layout: &Layout) -> Result<()> {
         if processes.is_empty() {
             break;
         }
-        ensure!(started.elapsed() < LIMIT, "these processes do not die: {processes:?}");
+        ensure!(started.elapsed() < CLEANUP_TIMEOUT, "these processes do not die: {processes:?}");
         thread::sleep(Duration::from_millis(50));
     }
     for netns in net::ours() {
         net::delete(&netns)?;
     }
-    // The kernel takes a moment to see that a group is empty.
+    // The kernel needs a moment to notice that a group is empty.
     loop {
         let left = cgroup::remove(&cgroup_prefix());
         if left.is_empty() {
             break;
         }
-        if started.elapsed() > LIMIT {
+        if started.elapsed() > CLEANUP_TIMEOUT {
             bail!("these control groups are still in use: {left:?}");
         }
         thread::sleep(Duration::from_millis(50));
@@ -85,8 +84,8 @@ pub(crate) fn clear(layout: &Layout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // Remove the nodes' mount point if it is empty and no other rig runs. Removing it would detach the mounts that
-    // another rig's nodes have on it in their own namespaces.
+    // Remove the nodes' mount point if it is empty and no other rig runs. Removing it would detach the mounts
+    // that another rig's nodes have on it in their own namespaces.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }
@@ -94,18 +93,17 @@ pub(crate) fn clear(layout: &Layout) -> Result<()> {
 }
 
 /// Keeps the logs in `last-log` until the next rig is removed.
-fn keep_logs(layout: &Layout) {
+fn keep_logs(layout: &RigLayout) {
     let (now, last) = (layout.path("log"), layout.home().join("last-log"));
     if now.exists() && remove(&last).is_ok() {
         let _ = fs::rename(now, last);
     }
 }
 
-fn ours(layout: &Layout) -> BTreeSet<Identity> {
+fn rig_processes(layout: &RigLayout) -> BTreeSet<ProcessIdentity> {
     let own = std::process::id();
-    let mut found: BTreeSet<Identity> =
-        all_recorded(layout).into_iter().map(|(_, identity)| identity).collect();
-    found.retain(|identity| identity.alive());
+    let mut found: BTreeSet<ProcessIdentity> =
+        all_recorded(layout).into_iter().filter(|it| it.alive()).collect();
     found.extend(cgroup::processes(&cgroup_prefix()));
     for netns in net::ours() {
         if let Ok(namespace) = fs::metadata(Path::new("/run/netns").join(netns)) {
@@ -116,7 +114,7 @@ fn ours(layout: &Layout) -> BTreeSet<Identity> {
     found
 }
 
-/// Unmounts whatever is mounted below a directory in the machine's own mount namespace, innermost first.
+/// Unmounts everything below a directory in the host's mount namespace, innermost first.
 fn unmount(below: &Path) -> Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("reading the table of mounts")?;
     let mut points: Vec<PathBuf> = table

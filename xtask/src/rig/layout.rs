@@ -1,4 +1,4 @@
-//! Every name and path of the rig, in one place.
+//! The names and paths of the rig, and the stored description of a started rig.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,47 +9,46 @@ use serde::{Deserialize, Serialize};
 
 use super::addresses::{Stack, V4};
 use crate::cache::Cache;
-use crate::golang::Programs;
+use crate::golang::RigPrograms;
 
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
-/// Port of the API server.
 pub(crate) const API_PORT: u16 = 6443;
-/// Port of the relay on 127.0.0.1, unless somebody else has it.
+/// The relay's preferred port on 127.0.0.1.
 pub(crate) const RELAY_PORT: u16 = 16443;
-/// Where a node sees its volumes; inside the node's own /run.
+/// The directory of the volumes, as a node sees it in its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
-/// The most nodes that the address plan and this machine bear.
-pub(crate) const MOST_NODES: u8 = 20;
+/// Limited by the address plan and by the size of the machine.
+pub(crate) const MAX_NODES: u8 = 20;
 
-/// The rig that is meant when no other is named.
-pub(crate) const USUAL: &str = "rig";
-/// The rig of the layer of tests that needs no node.
+/// The name of the default rig.
+pub(crate) const DEFAULT_RIG: &str = "rig";
+/// The name of the rig without nodes, on which the operator's tests run.
 pub(crate) const CONTROLLER: &str = "controller";
 
-/// What the control groups of every rig begin with.
+/// The prefix of the control groups of every rig.
 pub(crate) const EVERY_RIG: &str = "matriarch-";
 
-/// Which rig this is: `$MATRIARCH_RIG`, or [`USUAL`]. Rigs of different names do not see each other.
+/// Returns the name of this rig: `$MATRIARCH_RIG`, or [`DEFAULT_RIG`]. Rigs with different names are
+/// independent.
 pub(crate) fn instance() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
-    NAME.get_or_init(|| named(std::env::var("MATRIARCH_RIG").ok().as_deref()).unwrap_or_default())
+    NAME.get_or_init(|| validated_name(std::env::var("MATRIARCH_RIG").ok().as_deref()).unwrap_or_default())
 }
 
-/// Refuses a name that cannot be a rig's: taking it for another one's would break that one.
+/// Fails if `$MATRIARCH_RIG` is invalid, because such a name could match the resources of another rig.
 pub(crate) fn check_instance() -> Result<()> {
-    named(std::env::var("MATRIARCH_RIG").ok().as_deref()).map(drop)
+    validated_name(std::env::var("MATRIARCH_RIG").ok().as_deref()).map(drop)
 }
 
-fn named(wanted: Option<&str>) -> Result<String> {
-    let name = wanted.filter(|name| !name.is_empty()).unwrap_or(USUAL);
-    // Without a separator, no name is the beginning of another one's names.
+fn validated_name(wanted: Option<&str>) -> Result<String> {
+    let name = wanted.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_RIG);
+    // Hyphens are forbidden, so that the prefix `<name>-` never matches the resources of another rig.
     let plain = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     ensure!(plain && name.len() <= 12, "MATRIARCH_RIG is at most 12 small letters and digits, not {name:?}");
     Ok(name.to_owned())
 }
 
-/// What all network namespaces of the rig begin with.
 pub(crate) fn netns_prefix() -> String {
     format!("{}-", instance())
 }
@@ -59,7 +58,6 @@ pub(crate) fn control_netns() -> String {
     format!("{}-ctl", instance())
 }
 
-/// What all control groups of the rig begin with.
 pub(crate) fn cgroup_prefix() -> String {
     format!("{EVERY_RIG}{}-", instance())
 }
@@ -71,18 +69,17 @@ pub(crate) fn host_cgroup() -> String {
 
 /// A node by its number, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Node(pub(crate) u8);
+pub(crate) struct RigNode(pub(crate) u8);
 
-impl Node {
+impl RigNode {
     /// Name of the Node object, and its host name.
     pub(crate) fn name(self) -> String {
         format!("node{}", self.0)
     }
-    /// Its network namespace.
     pub(crate) fn netns(self) -> String {
         format!("{}-n{}", instance(), self.0)
     }
-    /// The end of its cable that is plugged into the bridge.
+    /// The name of the bridge's end of the node's veth pair.
     pub(crate) fn cable(self) -> String {
         format!("v{}a", self.0)
     }
@@ -90,18 +87,18 @@ impl Node {
     pub(crate) fn cgroup(self) -> String {
         cgroup_prefix() + &self.name()
     }
-    /// Its zone, one per node.
+    /// Every node is in a zone of its own.
     pub(crate) fn zone(self) -> String {
         format!("zone{}", self.0)
     }
 }
 
-impl std::str::FromStr for Node {
+impl std::str::FromStr for RigNode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text.strip_prefix("node").unwrap_or(text).parse() {
-            Ok(number) if (1..=MOST_NODES).contains(&number) => Ok(Self(number)),
+            Ok(number) if (1..=MAX_NODES).contains(&number) => Ok(Self(number)),
             _ => Err(format!("a node is a number from 1 or a name like node1, not {text}")),
         }
     }
@@ -110,7 +107,6 @@ impl std::str::FromStr for Node {
 /// The options of `up`, and whether the start was completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
-    /// How many nodes there are.
     pub(crate) nodes: u8,
     /// Version of Kubernetes, without a leading v.
     pub(crate) kubernetes: String,
@@ -121,41 +117,38 @@ pub(crate) struct Setup {
     pub(crate) fsync: bool,
     /// Port of the relay on 127.0.0.1.
     pub(crate) relay_port: u16,
-    /// The programs it was started with; a newer recipe does not change a running rig.
-    pub(crate) programs: Programs,
-    /// containerd's files with all base images in them, from which nodes are born.
+    /// The programs that the rig was started with. A later build does not change a running rig.
+    pub(crate) programs: RigPrograms,
+    /// The containerd directory with all base images, which each new node copies.
     pub(crate) images: PathBuf,
     /// Whether the first start was completed. A rig without this must be removed and started again.
     pub(crate) complete: bool,
 }
 
 impl Setup {
-    /// All nodes in order.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = Node> + use<> {
-        (1..=self.nodes).map(Node)
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = RigNode> + use<> {
+        (1..=self.nodes).map(RigNode)
     }
 }
 
 /// The paths of the rig.
 #[derive(Clone, Debug)]
-pub(crate) struct Layout {
+pub(crate) struct RigLayout {
     cache: Cache,
 }
 
-impl Layout {
-    /// The rig below this cache.
+impl RigLayout {
     pub(crate) fn new(cache: Cache) -> Self {
         Self { cache }
     }
-    /// The cache it lives in.
     pub(crate) fn cache(&self) -> &Cache {
         &self.cache
     }
-    /// Everything of this rig.
+    /// The directory with all files of this rig.
     pub(crate) fn home(&self) -> PathBuf {
         self.cache.path(instance())
     }
-    /// Everything that `down` removes.
+    /// The directory that `down` removes.
     pub(crate) fn state(&self) -> PathBuf {
         self.home().join("state")
     }
@@ -163,11 +156,10 @@ impl Layout {
     pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.state().join(relative)
     }
-    /// The files of one node, kept over its death.
-    pub(crate) fn node(&self, node: Node) -> PathBuf {
+    /// The node's home directory, which survives a kill of the node.
+    pub(crate) fn node(&self, node: RigNode) -> PathBuf {
         self.path(&node.name())
     }
-    /// The log of one program.
     pub(crate) fn log(&self, component: &str) -> PathBuf {
         self.path(&format!("log/{component}.log"))
     }
@@ -175,7 +167,7 @@ impl Layout {
     pub(crate) fn pki(&self, file: &str) -> PathBuf {
         self.path(&format!("pki/{file}"))
     }
-    /// Kubeconfig for use from the ordinary network through the relay. Its path never changes.
+    /// The administrator's kubeconfig for use on the host, through the relay. Its path never changes.
     pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.home().join("kubeconfig")
     }
@@ -183,7 +175,7 @@ impl Layout {
     pub(crate) fn inner_kubeconfig(&self, identity: &str) -> PathBuf {
         self.pki(&format!("{identity}.kubeconfig"))
     }
-    /// Held by whoever starts or ends the rig.
+    /// The file that a command locks while it starts or stops the rig.
     pub(crate) fn lock(&self) -> PathBuf {
         self.home().join("lock")
     }
@@ -199,7 +191,7 @@ impl Layout {
         }
     }
 
-    /// The setup of a rig that must run already.
+    /// Returns the setup, or fails if the rig is not up.
     pub(crate) fn running(&self) -> Result<Setup> {
         self.setup()?
             .filter(|setup| setup.complete)
@@ -207,14 +199,12 @@ impl Layout {
     }
 
     pub(crate) fn write_setup(&self, setup: &Setup) -> Result<()> {
-        write(
-            self.path("rig.json"),
-            serde_json::to_vec_pretty(setup).context("writing the setup of the rig")?,
-        )
+        let json = serde_json::to_vec_pretty(setup).context("writing the setup of the rig")?;
+        write(self.path("rig.json"), json)
     }
 }
 
-/// Writes a file, together with the directories above it, whole or not at all.
+/// Writes a file atomically, and creates its parent directories.
 pub(crate) fn write(path: impl Into<PathBuf>, contents: impl AsRef<[u8]>) -> Result<()> {
     let path = path.into();
     let partial = path.with_extension("partial");
@@ -233,19 +223,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_cannot_be_is_never_taken_for_another() {
-        assert_eq!(named(None).unwrap(), USUAL);
-        assert_eq!(named(Some("")).unwrap(), USUAL);
-        assert_eq!(named(Some(CONTROLLER)).unwrap(), CONTROLLER);
-        assert!(named(Some("my-rig")).is_err());
-        assert!(named(Some("averylongname")).is_err());
+    fn invalid_rig_names_are_refused() {
+        assert_eq!(validated_name(None).unwrap(), DEFAULT_RIG);
+        assert_eq!(validated_name(Some("")).unwrap(), DEFAULT_RIG);
+        assert_eq!(validated_name(Some(CONTROLLER)).unwrap(), CONTROLLER);
+        assert!(validated_name(Some("my-rig")).is_err());
+        assert!(validated_name(Some("averylongname")).is_err());
     }
 
     #[test]
     fn nodes_are_named_by_number_or_name() {
-        assert_eq!("2".parse(), Ok(Node(2)));
-        assert_eq!("node3".parse(), Ok(Node(3)));
-        assert!("0".parse::<Node>().is_err());
-        assert!("two".parse::<Node>().is_err());
+        assert_eq!("2".parse(), Ok(RigNode(2)));
+        assert_eq!("node3".parse(), Ok(RigNode(3)));
+        assert!("0".parse::<RigNode>().is_err());
+        assert!("two".parse::<RigNode>().is_err());
     }
 }

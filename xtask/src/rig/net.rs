@@ -1,5 +1,6 @@
-//! The networks of the rig: a namespace with a bridge for the control plane, one per node, a cable from each
-//! node to the bridge, and routes between the pod ranges. There is no way out of them, by construction.
+//! The networks of the rig. The control plane has a namespace with a bridge. Each node has its own namespace,
+//! a veth pair (its "cable") to the bridge, and routes to the pods of the other nodes. No interface leads out
+//! of these namespaces.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -11,15 +12,14 @@ use anyhow::{Context, Result, anyhow};
 use rustix::thread::LinkNameSpaceType;
 
 use super::addresses::Stack;
-use super::layout::{Node, Setup, control_netns, netns_prefix};
+use super::layout::{RigNode, Setup, control_netns, netns_prefix};
 use crate::command;
 
-/// Whether a network namespace of this name is there.
 pub(crate) fn exists(netns: &str) -> bool {
     Path::new("/run/netns").join(netns).exists()
 }
 
-/// The network namespaces of the rig that are there.
+/// Returns the existing network namespaces of this rig.
 pub(crate) fn ours() -> Vec<String> {
     let prefix = netns_prefix();
     let entries = fs::read_dir("/run/netns").into_iter().flatten().filter_map(Result::ok);
@@ -27,17 +27,16 @@ pub(crate) fn ours() -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
-/// MAC address of the bridge. By default a bridge takes the lowest address of its cables. When that node is killed, the
-/// address changes, and the other nodes cannot reach the control plane until their neighbour entries expire.
-const BRIDGE: &str = "02:6d:61:74:72:01";
+/// By default, a bridge takes the lowest MAC address of its cables. If that node were killed, the address
+/// would change, and the other nodes could not reach the control plane until their neighbor entries expire.
+const BRIDGE_MAC: &str = "02:6d:61:74:72:01";
 
-/// Makes the network of the control plane.
 pub(crate) fn create_control(stack: Stack) -> Result<()> {
     if exists(&control_netns()) {
         return Ok(());
     }
     create_namespace(&control_netns(), stack)?;
-    let mut lines = vec![format!("link add br0 address {BRIDGE} up type bridge")];
+    let mut lines = vec![format!("link add br0 address {BRIDGE_MAC} up type bridge")];
     for family in stack.on_bridge() {
         lines.extend(
             [family.control, family.dns].map(|it| format!("addr add {it}/{} dev br0", family.prefix)),
@@ -46,8 +45,7 @@ pub(crate) fn create_control(stack: Stack) -> Result<()> {
     batch(&control_netns(), &lines)
 }
 
-/// Makes the network of a node and plugs it in.
-pub(crate) fn create_node(node: Node, setup: &Setup) -> Result<()> {
+pub(crate) fn create_node(node: RigNode, setup: &Setup) -> Result<()> {
     let netns = node.netns();
     let made = make_node(node, &netns, setup);
     if made.is_err() {
@@ -56,7 +54,7 @@ pub(crate) fn create_node(node: Node, setup: &Setup) -> Result<()> {
     made
 }
 
-fn make_node(node: Node, netns: &str, setup: &Setup) -> Result<()> {
+fn make_node(node: RigNode, netns: &str, setup: &Setup) -> Result<()> {
     create_namespace(netns, setup.stack)?;
     let mut outside = vec![
         format!("link add {} type veth peer name eth0 netns {netns}", node.cable()),
@@ -64,7 +62,7 @@ fn make_node(node: Node, netns: &str, setup: &Setup) -> Result<()> {
     ];
     let mut inside = vec!["link set eth0 up".to_owned()];
     for family in setup.stack.on_bridge() {
-        let route = |to: Node| format!("route replace {} via {}", family.pods_of(to.0), family.node(to.0));
+        let route = |to: RigNode| format!("route replace {} via {}", family.pods_of(to.0), family.node(to.0));
         outside.push(route(node));
         inside.push(format!("addr add {}/{} dev eth0", family.node(node.0), family.prefix));
         inside.push(format!("route add {} via {}", family.default_route, family.control));
@@ -74,27 +72,26 @@ fn make_node(node: Node, netns: &str, setup: &Setup) -> Result<()> {
     batch(netns, &inside)
 }
 
-/// Removes a node's network.
-pub(crate) fn delete_node(node: Node) -> Result<()> {
-    // The kernel takes a namespace down in its own time, and the cable's name would be taken until then.
+pub(crate) fn delete_node(node: RigNode) -> Result<()> {
+    // Delete the cable explicitly. The kernel removes a namespace asynchronously, and the cable's name would
+    // stay in use until then.
     let _ = batch(&control_netns(), &[format!("link delete {}", node.cable())]);
     delete(&node.netns())
 }
 
-/// Pulls a node's cable, or plugs it in again. Both directions end at once, established connections included.
-pub(crate) fn plug(node: Node, plugged: bool) -> Result<()> {
+/// Plugs a node's cable in or pulls it. Pulling it stops both directions at once, also for open connections.
+pub(crate) fn plug(node: RigNode, plugged: bool) -> Result<()> {
     let state = if plugged { "up" } else { "down" };
     batch(&control_netns(), &[format!("link set {} {state}", node.cable())])
 }
 
-/// Whether a node has a cable at all; a dead one has none.
-pub(crate) fn cabled(node: Node) -> bool {
+/// Whether the node's cable exists. A killed node has none.
+pub(crate) fn cabled(node: RigNode) -> bool {
     let show = ["-n", &control_netns(), "link", "show", &node.cable()];
     command::output(&mut command::command("ip", show)).is_ok()
 }
 
-/// Whether a node's cable is plugged in.
-pub(crate) fn plugged(node: Node) -> bool {
+pub(crate) fn plugged(node: RigNode) -> bool {
     let mut show = command::command("ip", ["-n", &control_netns(), "-json", "link", "show", &node.cable()]);
     command::output(&mut show).is_ok_and(|links| links.contains("\"UP\""))
 }
@@ -105,16 +102,16 @@ pub(crate) fn delete(netns: &str) -> Result<()> {
         return Ok(());
     }
     let deleted = ip(&["netns", "delete", netns]);
-    // A file without a namespace is what an interrupted `ip netns add` leaves.
+    // An interrupted `ip netns add` leaves a file without a namespace.
     let _ = fs::remove_file(Path::new("/run/netns").join(netns));
     if exists(netns) { deleted } else { Ok(()) }
 }
 
-/// Does something inside a network namespace. What is opened there stays there.
+/// Runs `act` inside a network namespace. Sockets that it opens stay in that namespace.
 pub(crate) fn within<T: Send>(netns: &str, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let path = Path::new("/run/netns").join(netns);
     let namespace = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-    // A namespace belongs to a thread, so a thread of its own leaves the others where they are.
+    // Entering a namespace affects only the calling thread, so use a temporary one.
     thread::scope(|scope| {
         let inside = scope.spawn(|| {
             rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))

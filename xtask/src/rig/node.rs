@@ -1,75 +1,63 @@
-//! One node: its files, its birth, its death, its cable.
+//! Configures, starts, kills and disconnects one node of the rig.
 //!
-//! A node is a set of namespaces whose first process is this program (see [`super::boot`]). Killing that
-//! process is a power cut: the kernel ends everything inside at once. Its files stay, so that it can be started
-//! again and find its volumes.
+//! A node is a set of namespaces whose PID 1 is xtask (see [`super::boot`]). Killing that process acts like a
+//! power cut, because the kernel kills all other processes inside. The node's files stay, so it finds its
+//! volumes when it is started again.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::addresses::Family;
-use super::layout::{Layout, Node, Setup, write};
-use super::process::{Identity, Service, recorded};
+use super::layout::{RigLayout, RigNode, Setup, write};
+use super::process::{self, Service, recorded};
 use super::{cgroup, net};
-use crate::golang::Programs;
+use crate::golang::RigPrograms;
 use crate::images::template;
 use crate::{checkout, command};
 
-/// How long the last process of a killed node may take to be gone.
-const DEATH: Duration = Duration::from_secs(20);
+/// How long the processes of a killed node may take to disappear.
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Starts a node unless it runs.
-pub(crate) fn start(layout: &Layout, setup: &Setup, node: Node) -> Result<()> {
+/// Starts a node unless it is running.
+pub(crate) fn start(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<()> {
     let programs = &setup.programs;
     if running(layout, node) {
         return Ok(());
     }
-    // Whatever is left of its last life is gone after a boot: routes, rules, connections.
+    // Recreate the network, because a real reboot also loses routes, rules and connections.
     net::delete_node(node)?;
     net::create_node(node, setup)?;
     if layout.node(node).join("cut").exists() {
         net::plug(node, false)?;
     }
     cgroup::create(&node.cgroup())?;
-    files(layout, programs, setup, node)?;
+    write_configuration(layout, programs, setup, node)?;
     template::copy(&setup.images, &layout.node(node).join("containerd"))
         .with_context(|| format!("giving {} its images", node.name()))?;
     let own = checkout::own_program()?;
-    let mut command: Vec<String> = [
-        "unshare",
-        "--mount",
-        "--uts",
-        "--ipc",
-        "--pid",
-        "--fork",
-        "--kill-child=SIGKILL",
-        "--mount-proc",
-        "--",
-    ]
-    .map(str::to_owned)
-    .to_vec();
+    let unshare = "unshare --mount --uts --ipc --pid --fork --kill-child=SIGKILL --mount-proc --";
+    let mut command: Vec<String> = unshare.split(' ').map(str::to_owned).collect();
     command.push(own.to_string_lossy().into_owned());
     command.extend(["rig", "boot", &node.0.to_string(), "--kube"].map(str::to_owned));
     command.push(programs.kube.to_string_lossy().into_owned());
     command.push("--containerd".to_owned());
     command.push(programs.containerd.to_string_lossy().into_owned());
-    Service { name: &node.name(), netns: Some(&node.netns()), command }.ensure(layout).map(drop)
+    Service { name: &node.name(), netns: Some(&node.netns()), command }.ensure(layout)
 }
 
-/// Whether a node's first process runs.
-pub(crate) fn running(layout: &Layout, node: Node) -> bool {
-    recorded(layout, &node.name()).is_some_and(Identity::alive)
+pub(crate) fn running(layout: &RigLayout, node: RigNode) -> bool {
+    process::running(layout, &node.name()).is_some()
 }
 
-/// Cuts the power. The cable is pulled first, since a node without power cannot end its connections.
-pub(crate) fn kill(layout: &Layout, node: Node) -> Result<()> {
+/// Simulates a power cut. The cable is pulled first, because a node without power cannot close its
+/// connections.
+pub(crate) fn kill(layout: &RigLayout, node: RigNode) -> Result<()> {
     if net::cabled(node) {
         net::plug(node, false)?;
     }
@@ -80,34 +68,28 @@ pub(crate) fn kill(layout: &Layout, node: Node) -> Result<()> {
         }
         outer.signal(Signal::KILL);
     }
-    let started = Instant::now();
-    while running(layout, node) || !cgroup::processes(&node.cgroup()).is_empty() {
-        ensure!(started.elapsed() < DEATH, "processes of {} outlive it", node.name());
-        thread::sleep(Duration::from_millis(20));
-    }
+    let failure = format!("processes of {} outlive it", node.name());
+    command::wait_until(KILL_TIMEOUT, Duration::from_millis(20), &failure, || {
+        Ok(!running(layout, node) && cgroup::processes(&node.cgroup()).is_empty())
+    })?;
     net::delete_node(node)
 }
 
-/// Pulls the cable, or plugs it in.
-pub(crate) fn cut(layout: &Layout, node: Node, cut: bool) -> Result<()> {
+/// Pulls the node's cable or plugs it in. The state survives a restart of the node.
+pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     let mark = layout.node(node).join("cut");
     if cut {
         write(&mark, "")?;
     } else {
         crate::cache::remove(&mark)?;
     }
-    // A dead node has no cable; the mark tells it what to do when it is born again.
+    // A killed node has no cable. `start` applies the marker file when it creates a new one.
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 
-/// Stops or continues all pods of a node; the kubelet goes on.
-pub(crate) fn freeze(node: Node, frozen: bool) -> Result<()> {
-    cgroup::freeze(&node.cgroup(), frozen)
-}
-
 /// A command that runs inside a node.
-pub(crate) fn inside(layout: &Layout, node: Node) -> Result<Command> {
-    let outer = recorded(layout, &node.name()).filter(|identity| identity.alive());
+pub(crate) fn inside(layout: &RigLayout, node: RigNode) -> Result<Command> {
+    let outer = process::running(layout, &node.name());
     let first = outer.and_then(|outer| outer.children().into_iter().next());
     let first = first.with_context(|| format!("{} does not run", node.name()))?;
     let target = first.pid.to_string();
@@ -117,7 +99,12 @@ pub(crate) fn inside(layout: &Layout, node: Node) -> Result<Command> {
     ))
 }
 
-fn files(layout: &Layout, programs: &Programs, setup: &Setup, node: Node) -> Result<()> {
+fn write_configuration(
+    layout: &RigLayout,
+    programs: &RigPrograms,
+    setup: &Setup,
+    node: RigNode,
+) -> Result<()> {
     let home = layout.node(node);
     for directory in ["kubelet", "containerd", "volumes", "log/pods", "log/containers"] {
         let path = home.join(directory);
@@ -129,7 +116,7 @@ fn files(layout: &Layout, programs: &Programs, setup: &Setup, node: Node) -> Res
     write(home.join("proxy.json"), proxy(layout, setup, node))
 }
 
-fn pod_network(setup: &Setup, node: Node) -> String {
+fn pod_network(setup: &Setup, node: RigNode) -> String {
     let of_family = |it: &Family| (json!([{"subnet": it.pods_of(node.0)}]), json!({"dst": it.default_route}));
     let (ranges, routes): (Vec<_>, Vec<_>) = setup.stack.families().iter().map(of_family).unzip();
     json!({"cniVersion": "0.4.0", "name": "rig", "plugins": [
@@ -139,7 +126,7 @@ fn pod_network(setup: &Setup, node: Node) -> String {
     .to_string()
 }
 
-fn containerd(home: &Path, programs: &Programs) -> String {
+fn containerd(home: &Path, programs: &RigPrograms) -> String {
     format!(
         r#"version = 3
 root = "{home}/containerd"
@@ -172,8 +159,8 @@ oom_score = 0
     )
 }
 
-fn kubelet(layout: &Layout, setup: &Setup, node: Node) -> Result<String> {
-    // All nodes share the memory of one machine; each offers its share of nine tenths and keeps the rest off.
+fn kubelet(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String> {
+    // All nodes share the memory of one machine. Each offers an equal share of 90% and reserves the rest.
     let total = rustix::system::sysinfo().totalram as u64;
     let reserved = total - total / 10 * 9 / u64::from(setup.nodes);
     ensure!(reserved < total, "this machine is too small");
@@ -197,13 +184,13 @@ fn kubelet(layout: &Layout, setup: &Setup, node: Node) -> Result<String> {
     .to_string())
 }
 
-fn proxy(layout: &Layout, setup: &Setup, node: Node) -> String {
+fn proxy(layout: &RigLayout, setup: &Setup, node: RigNode) -> String {
     json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration", "mode": "iptables",
         "clusterCIDR": setup.stack.join(|family| family.pods.to_owned()), "bindAddress": setup.stack.first().node(node.0),
         "hostnameOverride": node.name(), "oomScoreAdj": 0,
         "clientConnection": {"kubeconfig": layout.inner_kubeconfig("proxy")},
-        // A network namespace may not set the limits of the connection table.
+        // The limits of the conntrack table cannot be set from inside a network namespace.
         "conntrack": {"maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s"},
     })
     .to_string()

@@ -1,5 +1,5 @@
-//! Certificates of the rig: one authority, one certificate per component and node, and a kubeconfig for each
-//! that speaks to the API server.
+//! Creates the rig's certificate authority, a certificate for each component and node, and a kubeconfig for
+//! each client of the API server.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,15 +14,15 @@ use rcgen::{
 };
 use serde_json::json;
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, Layout, Setup, write};
+use super::layout::{API_PORT, CONTROL_ADDRESS, RigLayout, Setup, write};
 
-/// Makes every certificate of a rig that has none. All of them come from one authority whose key is forgotten
-/// afterwards by everybody but the controller manager, which signs with it.
-pub(crate) fn create(layout: &Layout, setup: &Setup) -> Result<()> {
+/// Creates all certificates unless they exist. The authority's key is stored only for the controller manager,
+/// which signs certificate requests with it.
+pub(crate) fn create(layout: &RigLayout, setup: &Setup) -> Result<()> {
     if layout.kubeconfig().exists() && layout.pki("done").exists() {
         return Ok(());
     }
-    let authority = Authority::create(layout)?;
+    let authority = RigAuthority::create(layout)?;
     let names = [
         "kubernetes",
         "kubernetes.default",
@@ -47,12 +47,8 @@ pub(crate) fn create(layout: &Layout, setup: &Setup) -> Result<()> {
     for node in setup.nodes() {
         let name = node.name();
         let user = format!("system:node:{name}");
-        authority.issue(
-            &name,
-            &user,
-            Some("system:nodes"),
-            vec![name.clone(), setup.stack.first().node(node.0)],
-        )?;
+        let alternatives = vec![name.clone(), setup.stack.first().node(node.0)];
+        authority.issue(&name, &user, Some("system:nodes"), alternatives)?;
         kubeconfig(layout, &name, CONTROL_ADDRESS, API_PORT, &layout.inner_kubeconfig(&name))?;
     }
     let accounts = KeyPair::generate().context("making the key of service accounts")?;
@@ -62,13 +58,13 @@ pub(crate) fn create(layout: &Layout, setup: &Setup) -> Result<()> {
     write(layout.pki("done"), "")
 }
 
-struct Authority<'a> {
-    layout: &'a Layout,
+struct RigAuthority<'a> {
+    layout: &'a RigLayout,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl<'a> Authority<'a> {
-    fn create(layout: &'a Layout) -> Result<Self> {
+impl<'a> RigAuthority<'a> {
+    fn create(layout: &'a RigLayout) -> Result<Self> {
         let key = KeyPair::generate().context("making the authority's key")?;
         let mut params = params("rig", None, Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -103,12 +99,12 @@ fn params(name: &str, group: Option<&str>, alternatives: Vec<String>) -> Result<
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-    // As every installer's certificates have it; Python since 3.13 takes none without.
+    // Installers set this extension too, and Python 3.13 and later refuse certificates without it.
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
 
-fn kubeconfig(layout: &Layout, user: &str, host: &str, port: u16, path: &Path) -> Result<()> {
+fn kubeconfig(layout: &RigLayout, user: &str, host: &str, port: u16, path: &Path) -> Result<()> {
     let read = |file: &str| -> Result<String> {
         let path = layout.pki(file);
         Ok(BASE64.encode(fs::read(&path).with_context(|| format!("reading {}", path.display()))?))
@@ -128,16 +124,16 @@ fn kubeconfig(layout: &Layout, user: &str, host: &str, port: u16, path: &Path) -
         "contexts": [{"name": "rig", "context": {"cluster": "rig", "user": user}}],
     });
     write(path, config.to_string())?;
-    private(path)
+    make_private(path)
 }
 
-fn write_secret(layout: &Layout, file: &str, contents: &str) -> Result<()> {
+fn write_secret(layout: &RigLayout, file: &str, contents: &str) -> Result<()> {
     let path = layout.pki(file);
     write(path.clone(), contents)?;
-    private(&path)
+    make_private(&path)
 }
 
-fn private(path: &Path) -> Result<()> {
+fn make_private(path: &Path) -> Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))
         .with_context(|| format!("making {} private", path.display()))
 }

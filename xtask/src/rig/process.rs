@@ -1,10 +1,12 @@
-//! Identifies processes by their number and their start time, because numbers are reused.
+//! Starts the rig's background programs, and identifies processes by PID and start time, because PIDs are
+//! reused.
 //!
-//! Nothing is ever ended because of its name. A process belongs to the rig when its identity was recorded, or
-//! when it is in one of the rig's network namespaces or control groups.
+//! No process is ever killed by name. A process belongs to the rig if its identity was recorded, or if it is
+//! in one of the rig's network namespaces or control groups.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
@@ -12,22 +14,22 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::cgroup;
-use super::layout::{Layout, host_cgroup, instance, write};
+use super::layout::{RigLayout, host_cgroup, instance, write};
+use crate::command::describe;
 
-/// Identifies one process: no other process has the same PID and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct ProcessIdentity {
     /// The PID in the root PID namespace.
     pub(crate) pid: i32,
-    /// Clock ticks after boot.
+    /// The start time in clock ticks after boot.
     start: u64,
 }
 
-impl Identity {
+impl ProcessIdentity {
     /// The process that has this PID now; `None` if it has exited, even if it is still a zombie.
     pub(crate) fn of(pid: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name in parentheses may hold anything, blanks and parentheses included.
+        // The command name in parentheses may itself contain blanks and parentheses.
         let (_, fields) = text.rsplit_once(')')?;
         let mut fields = fields.split_whitespace();
         let state = fields.next()?;
@@ -35,12 +37,11 @@ impl Identity {
         (!matches!(state, "Z" | "X")).then_some(Self { pid, start })
     }
 
-    /// Whether this very process still runs.
     pub(crate) fn alive(self) -> bool {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Sends a signal. The pidfd is opened before the identity is checked, so a reused PID is never signalled.
+    /// Sends a signal. The pidfd is opened before the identity is checked, so a reused PID is never signaled.
     pub(crate) fn signal(self, signal: Signal) {
         let Some(pid) = Pid::from_raw(self.pid) else { return };
         if let Ok(descriptor) = rustix::process::pidfd_open(pid, PidfdFlags::empty())
@@ -59,7 +60,7 @@ impl Identity {
 }
 
 /// All processes in the network namespace with this inode.
-pub(crate) fn in_netns(inode: u64) -> Vec<Identity> {
+pub(crate) fn in_netns(inode: u64) -> Vec<ProcessIdentity> {
     let own = std::process::id();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries
@@ -68,33 +69,26 @@ pub(crate) fn in_netns(inode: u64) -> Vec<Identity> {
         .filter(|pid| {
             fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|namespace| namespace.ino() == inode)
         })
-        .filter_map(Identity::of)
+        .filter_map(ProcessIdentity::of)
         .collect()
 }
 
 /// A program of the rig that runs in the background.
 pub(crate) struct Service<'a> {
-    /// What it is called in logs and commands.
+    /// The name in logs and commands.
     pub(crate) name: &'a str,
-    /// The network namespace to run in; `None` for that of the host.
+    /// `None` runs the program in the host's network namespace.
     pub(crate) netns: Option<&'a str>,
-    /// Program and arguments.
     pub(crate) command: Vec<String>,
 }
 
 impl Service<'_> {
-    /// Starts the program unless it runs already.
-    pub(crate) fn ensure(&self, layout: &Layout) -> Result<Identity> {
-        if let Some(identity) = recorded(layout, self.name).filter(|identity| identity.alive()) {
-            return Ok(identity);
+    /// Starts the program unless it is already running.
+    pub(crate) fn ensure(&self, layout: &RigLayout) -> Result<()> {
+        if running(layout, self.name).is_some() {
+            return Ok(());
         }
-        let path = layout.log(self.name);
         fs::create_dir_all(layout.path("log")).context("creating the directory of logs")?;
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&path)
-            .with_context(|| format!("opening {}", path.display()))?;
         // `setsid` and `nsenter` both exec the next program, so the PID stays the same.
         let mut command = Command::new("setsid");
         if let Some(netns) = self.netns {
@@ -108,34 +102,43 @@ impl Service<'_> {
             .env("HOME", "/root")
             .env("MATRIARCH_CACHE", layout.cache().root())
             .env("MATRIARCH_RIG", instance())
-            .current_dir("/")
-            .stdin(Stdio::null())
-            .stderr(log.try_clone().context("copying a descriptor")?)
-            .stdout(log);
-        let child = command.spawn().with_context(|| format!("starting {}", self.name))?;
-        let pid = i32::try_from(child.id()).context("a process number out of range")?;
-        let identity = Identity::of(pid).with_context(|| format!("{} ended at once", self.name))?;
+            .current_dir("/");
+        let pid = spawn_with_log(&mut command, &layout.log(self.name))?;
+        let identity = ProcessIdentity::of(pid).with_context(|| format!("{} ended at once", self.name))?;
         let path = layout.path(&format!("process/{}.json", self.name));
         write(path, serde_json::to_vec(&identity).context("recording a process")?)?;
-        cgroup::join(&host_cgroup(), pid)?;
-        Ok(identity)
+        cgroup::join(&host_cgroup(), pid)
     }
 }
 
+/// Starts a program whose output is appended to `log`, and returns its PID.
+pub(crate) fn spawn_with_log(command: &mut Command, log: &Path) -> Result<i32> {
+    let file = OpenOptions::new().create(true).append(true).open(log);
+    let file = file.with_context(|| format!("opening {}", log.display()))?;
+    command.stdin(Stdio::null()).stderr(file.try_clone().context("copying a descriptor")?).stdout(file);
+    let child = command.spawn().with_context(|| format!("starting {}", describe(command)))?;
+    i32::try_from(child.id()).context("a PID out of range")
+}
+
+/// The identity of a recorded program, if it is still running.
+pub(crate) fn running(layout: &RigLayout, name: &str) -> Option<ProcessIdentity> {
+    recorded(layout, name).filter(|identity| identity.alive())
+}
+
 /// The recorded identity of a program, running or not.
-pub(crate) fn recorded(layout: &Layout, name: &str) -> Option<Identity> {
+pub(crate) fn recorded(layout: &RigLayout, name: &str) -> Option<ProcessIdentity> {
     let bytes = fs::read(layout.path(&format!("process/{name}.json"))).ok()?;
     serde_json::from_slice(&bytes).ok()
 }
 
-/// Every recorded program with its identity, in the order of their names.
-pub(crate) fn all_recorded(layout: &Layout) -> Vec<(String, Identity)> {
+/// Returns the identities of all recorded programs, ordered by name.
+pub(crate) fn all_recorded(layout: &RigLayout) -> Vec<ProcessIdentity> {
     let Ok(entries) = fs::read_dir(layout.path("process")) else { return Vec::new() };
     let mut names: Vec<String> = entries
         .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".json")?.to_owned()))
         .collect();
     names.sort();
-    names.into_iter().filter_map(|name| recorded(layout, &name).map(|identity| (name, identity))).collect()
+    names.into_iter().filter_map(|name| recorded(layout, &name)).collect()
 }
 
 #[cfg(test)]
@@ -145,16 +148,16 @@ mod tests {
     #[test]
     fn a_process_is_not_another_with_the_same_number() {
         let own = i32::try_from(std::process::id()).unwrap();
-        let identity = Identity::of(own).unwrap();
+        let identity = ProcessIdentity::of(own).unwrap();
         assert!(identity.alive());
-        assert!(!Identity { pid: own, start: identity.start + 1 }.alive());
+        assert!(!ProcessIdentity { pid: own, start: identity.start + 1 }.alive());
     }
 
     #[test]
     fn a_dead_child_is_dead_before_it_is_waited_for() {
         let mut child = Command::new("true").spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
-        while Identity::of(pid).is_some() {
+        while ProcessIdentity::of(pid).is_some() {
             std::thread::yield_now();
         }
         child.wait().unwrap();

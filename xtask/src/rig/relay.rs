@@ -1,29 +1,40 @@
-//! Relays connections from 127.0.0.1 on the host to the API server in the rig's network. It copies bytes without
-//! parsing them, so every feature of `kubectl` works through it.
+//! Relays connections from 127.0.0.1 on the host to the API server in the rig's network. It copies bytes
+//! without parsing them, so every feature of `kubectl` works through it.
 
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, RELAY_PORT, USUAL, control_netns, instance};
+use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
 /// The kernel accepts connections even for a suspended server, so only an unreachable one takes this long.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts and relays connections until the process is killed.
 pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("listening on port {port}"))?;
+    serve(&listener, |near| relay_connection(&near))
+}
+
+/// Handles each connection in its own thread, forever.
+pub(crate) fn serve(
+    listener: &TcpListener,
+    handle: impl Fn(TcpStream) -> Result<()> + Send + Sync + 'static,
+) -> ! {
+    let handle = Arc::new(handle);
     loop {
         // Errors such as a lack of file descriptors are temporary, so they are only logged.
         match listener.accept() {
             Ok((near, _)) => {
+                let handle = Arc::clone(&handle);
                 thread::spawn(move || {
-                    if let Err(error) = carry(&near) {
+                    if let Err(error) = handle(near) {
                         eprintln!("{error:#}");
                     }
                 });
@@ -38,19 +49,19 @@ pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
 
 /// Chooses the relay's port: the fixed one for the default rig if it is free, otherwise any free port.
 pub(crate) fn choose_port() -> Result<u16> {
-    let wanted = if instance() == USUAL { RELAY_PORT } else { 0 };
+    let wanted = if instance() == DEFAULT_RIG { RELAY_PORT } else { 0 };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
         .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .context("finding a free port")?;
     Ok(listener.local_addr().context("asking for the port")?.port())
 }
 
-fn carry(near: &TcpStream) -> Result<()> {
+fn relay_connection(near: &TcpStream) -> Result<()> {
     let server: SocketAddr =
         format!("{CONTROL_ADDRESS}:{API_PORT}").parse().context("the API server's address")?;
     // Only creating the socket needs the rig's namespace; afterwards any thread may use it.
     let far = net::within(&control_netns(), || {
-        TcpStream::connect_timeout(&server, CONNECT).context("reaching the API server")
+        TcpStream::connect_timeout(&server, CONNECT_TIMEOUT).context("reaching the API server")
     })?;
     for stream in [near, &far] {
         stream.set_nodelay(true).context("sending without delay")?;
@@ -61,7 +72,7 @@ fn carry(near: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// Copies one direction until the sender is done or the receiver is gone.
+/// Copies one direction until the sender closes it or an error occurs.
 fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     if io::copy(&mut from, &mut to).is_ok() {
         let _ = to.shutdown(Shutdown::Write);

@@ -1,11 +1,11 @@
-//! A rig that a command starts for itself, and takes down again when it ends.
+//! Starts a rig for the duration of one command, and takes it down when the command ends.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::checkout;
+use crate::{checkout, command};
 
 /// The command `rig <action>` for the named rig, or for the default one.
 fn rig(name: Option<&str>, action: &'static str) -> Result<Command> {
@@ -26,16 +26,10 @@ pub(crate) struct StartedRig {
 }
 
 impl StartedRig {
-    /// Starts the named rig, or the default one. Returns `None` if it runs already, because this command must not take
-    /// it down then.
+    /// Starts the named rig, or the default one. Returns `None` if it runs already, because this command must
+    /// not take it down then.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
-        let running = rig(name, "status")?
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .context("asking how the rig is")?
-            .success();
-        if running {
+        if command::succeeds(&mut rig(name, "status")?)? {
             return Ok(None);
         }
         let exe = checkout::own_program()?;
@@ -63,11 +57,11 @@ impl StartedRig {
 
     /// Leaves the rig running when this command ends.
     pub(crate) fn keep(mut self) {
-        self.dismiss();
+        self.kill_caretaker();
         std::mem::forget(self);
     }
 
-    fn dismiss(&mut self) {
+    fn kill_caretaker(&mut self) {
         // Kill the process group, because the shell has a child.
         if let Ok(pid) = i32::try_from(self.caretaker.id())
             && let Some(group) = rustix::process::Pid::from_raw(pid)
@@ -85,6 +79,6 @@ impl Drop for StartedRig {
         {
             eprintln!("error: taking the rig down: {error}");
         }
-        self.dismiss();
+        self.kill_caretaker();
     }
 }

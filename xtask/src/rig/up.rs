@@ -1,7 +1,7 @@
-//! Starts the rig, or repairs one of which something has died. Doing it again changes nothing.
+//! Starts the rig, or repairs a running rig whose parts have died. A healthy rig is left unchanged.
 //!
-//! A first start that fails shows the end of the log of what failed and takes everything down again; a repair that fails
-//! leaves what runs. No test breaks a component on purpose; every run of the end-to-end tests starts one that works.
+//! If the first start fails, the error shows the log of the failed component, and the rig is removed again. A
+//! failed repair leaves the rig running. The end-to-end tests cover only successful starts.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,55 +12,48 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
 use super::addresses::Stack;
-use super::layout::{Layout, MOST_NODES, Node, Setup, host_cgroup};
+use super::layout::{MAX_NODES, RigLayout, RigNode, Setup, host_cgroup};
 use super::{api_faults, cgroup, control, down, net, node, pki, process, relay, status};
 use crate::command;
-use crate::golang::{KUBERNETES, Programs};
+use crate::golang::{KUBERNETES, RigPrograms};
 use crate::{images, packages};
 
-/// How long nodes may take from their start to `Ready`.
-const READY: Duration = Duration::from_secs(120);
+/// How long a node may take to become `Ready`.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What to start.
+/// The options of a new rig. A rig that is already running must match them.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Wanted {
-    /// How many nodes; 3, or as many as there are. With 0 there is a control plane and nothing that runs a pod.
+pub(crate) struct UpArguments {
+    /// The number of nodes [default: 3, or that of the running rig]. With 0, only a control plane runs.
     #[arg(long)]
     nodes: Option<u8>,
-    /// Version of Kubernetes; the pinned one, or the running one.
+    /// The version of Kubernetes [default: the pinned one, or that of the running rig].
     #[arg(long)]
     kubernetes: Option<String>,
-    /// The IP families of pods and Services; IPv4, or those of the running rig.
+    /// The IP families of pods and Services [default: ipv4, or those of the running rig].
     #[arg(long, value_enum)]
     ip_family: Option<Stack>,
-    /// The DNS domain of Services; cluster.local, or that of the running rig.
+    /// The DNS domain of Services [default: cluster.local, or that of the running rig].
     #[arg(long)]
     cluster_domain: Option<String>,
-    /// Let etcd wait for the disk, as benchmarks of failover want it.
+    /// Let etcd call fsync, which the failover benchmarks need.
     #[arg(long)]
     fsync: bool,
 }
 
-/// Starts the rig.
-pub(crate) fn run(layout: &Layout, wanted: &Wanted) -> Result<()> {
+pub(crate) fn run(layout: &RigLayout, wanted: &UpArguments) -> Result<()> {
     let started = Instant::now();
     let _lock = down::lock(layout)?;
-    let existing = match layout.setup()? {
-        Some(setup) if setup.complete => Some(setup),
-        _ => None,
-    };
-    if let Some(setup) = &existing {
-        same(setup, wanted)?;
-    }
-    let setup = if let Some(setup) = existing {
+    let setup = if let Some(setup) = layout.setup()?.filter(|setup| setup.complete) {
+        check_matches(&setup, wanted)?;
         if status::healthy(layout, &setup) {
-            status::introduce(layout, &setup);
+            status::print_usage_hint(layout, &setup);
             return Ok(());
         }
-        eprintln!("… something of the rig has ended; starting it again");
+        eprintln!("… the rig is not healthy; repairing it");
         setup
     } else {
-        // Whatever an interrupted start or a crash has left.
+        // Remove the remains of an interrupted start or a crash.
         down::clear(layout)?;
         prepare(layout, wanted)?
     };
@@ -78,17 +71,17 @@ pub(crate) fn run(layout: &Layout, wanted: &Wanted) -> Result<()> {
     }
     layout.write_setup(&Setup { complete: true, ..setup.clone() })?;
     eprintln!("✓ {} nodes are ready ({:.1} s)", setup.nodes, started.elapsed().as_secs_f64());
-    status::introduce(layout, &setup);
+    status::print_usage_hint(layout, &setup);
     Ok(())
 }
 
-/// Makes what is missing of programs and images before anything is started.
-fn prepare(layout: &Layout, wanted: &Wanted) -> Result<Setup> {
+/// Builds the missing programs and images, and returns the setup of a new rig.
+fn prepare(layout: &RigLayout, wanted: &UpArguments) -> Result<Setup> {
     let nodes = wanted.nodes.unwrap_or(3);
-    ensure!(nodes <= MOST_NODES, "at most {MOST_NODES} nodes, not {nodes}");
+    ensure!(nodes <= MAX_NODES, "at most {MAX_NODES} nodes, not {nodes}");
     let kubernetes = wanted.kubernetes.clone().unwrap_or_else(|| KUBERNETES.to_owned());
     packages::ensure_installed()?;
-    let programs = Programs::ensure(layout.cache(), &kubernetes)?;
+    let programs = RigPrograms::ensure(layout.cache(), &kubernetes)?;
     let images = if nodes == 0 {
         PathBuf::new()
     } else {
@@ -98,49 +91,39 @@ fn prepare(layout: &Layout, wanted: &Wanted) -> Result<Setup> {
     let relay_port = relay::choose_port()?;
     let stack = wanted.ip_family.unwrap_or_default();
     let domain = wanted.cluster_domain.clone().unwrap_or_else(|| "cluster.local".to_owned());
-    Ok(Setup {
-        nodes,
-        kubernetes,
-        stack,
-        domain,
-        fsync: wanted.fsync,
-        relay_port,
-        programs,
-        images,
-        complete: false,
-    })
+    let fsync = wanted.fsync;
+    Ok(Setup { nodes, kubernetes, stack, domain, fsync, relay_port, programs, images, complete: false })
 }
 
-fn same(setup: &Setup, wanted: &Wanted) -> Result<()> {
+fn check_matches(setup: &Setup, wanted: &UpArguments) -> Result<()> {
     let nodes = wanted.nodes.is_none_or(|nodes| nodes == setup.nodes);
     let version = wanted.kubernetes.as_ref().is_none_or(|version| *version == setup.kubernetes);
     let network = wanted.ip_family.is_none_or(|stack| stack == setup.stack)
         && wanted.cluster_domain.as_ref().is_none_or(|domain| *domain == setup.domain);
+    let matches = nodes && version && network && (!wanted.fsync || setup.fsync);
+    let Setup { nodes, kubernetes, stack, domain, fsync, .. } = setup;
     ensure!(
-        nodes && version && network && (!wanted.fsync || setup.fsync),
-        "the rig runs with {} nodes, Kubernetes {}, {:?}, {}, fsync {}; take it down first",
-        setup.nodes,
-        setup.kubernetes,
-        setup.stack,
-        setup.domain,
-        setup.fsync
+        matches,
+        "the rig runs with {nodes} nodes, Kubernetes {kubernetes}, {stack:?}, {domain}, fsync {fsync}; \
+         take it down first"
     );
     Ok(())
 }
 
-fn ensure_all(layout: &Layout, setup: &Setup) -> Result<()> {
+fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
     layout.write_setup(setup)?;
     pki::create(layout, setup).context("making certificates")?;
     cgroup::create(&host_cgroup())?;
     net::create_control(setup.stack).context("making the control plane's network")?;
-    mend(layout, setup)?;
-    // A node that died is `Ready` until somebody misses it; only a new heartbeat counts.
+    undo_faults(layout, setup)?;
+    // A dead node stays `Ready` until its heartbeat times out. So remember the last heartbeat, and later wait
+    // for a newer one.
     let dead: Vec<_> = setup.nodes().filter(|node| !node::running(layout, *node)).collect();
-    let last: BTreeMap<Node, String> =
+    let last: BTreeMap<RigNode, String> =
         dead.into_iter().filter_map(|node| Some((node, heartbeat(layout, setup, node).ok()?))).collect();
-    // A node is slow to give birth to and needs no API server for it.
+    // Start the nodes concurrently with the control plane: they are slow to start and need no API server yet.
     thread::scope(|scope| {
-        let births: Vec<_> = setup
+        let starts: Vec<_> = setup
             .nodes()
             .map(|node| {
                 scope.spawn(move || {
@@ -149,22 +132,21 @@ fn ensure_all(layout: &Layout, setup: &Setup) -> Result<()> {
             })
             .collect();
         let plane = control::ensure(layout, setup);
-        for birth in births {
-            birth.join().map_err(|_| anyhow!("a thread died"))??;
+        for start in starts {
+            start.join().map_err(|_| anyhow!("a thread died"))??;
         }
         plane
     })?;
     eprintln!("✓ the control plane is ready");
     for node in setup.nodes() {
-        ready(layout, setup, node, last.get(&node))?;
+        wait_until_ready(layout, setup, node, last.get(&node))?;
     }
     control::all_alive(layout, setup)?;
-    links(layout, &setup.programs)
+    link_programs(layout, &setup.programs)
 }
 
-/// Undoes every fault that somebody has made and not undone.
-fn mend(layout: &Layout, setup: &Setup) -> Result<()> {
-    for (_, process) in process::all_recorded(layout) {
+fn undo_faults(layout: &RigLayout, setup: &Setup) -> Result<()> {
+    for process in process::all_recorded(layout) {
         process.signal(Signal::CONT);
     }
     api_faults::clear(layout)?;
@@ -175,8 +157,8 @@ fn mend(layout: &Layout, setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a node is `Ready`; says what its programs wrote when it is not.
-fn ready(layout: &Layout, setup: &Setup, node: Node, last: Option<&String>) -> Result<()> {
+/// Waits until a node is `Ready` with a heartbeat newer than `last`. On failure, the error shows its logs.
+fn wait_until_ready(layout: &RigLayout, setup: &Setup, node: RigNode, last: Option<&String>) -> Result<()> {
     let name = node.name();
     let started = Instant::now();
     loop {
@@ -189,7 +171,7 @@ fn ready(layout: &Layout, setup: &Setup, node: Node, last: Option<&String>) -> R
             return Ok(());
         }
         let alive = node::running(layout, node);
-        if !alive || started.elapsed() > READY {
+        if !alive || started.elapsed() > READY_TIMEOUT {
             let logs = [name.clone(), format!("containerd-{name}"), format!("kubelet-{name}")];
             let logs =
                 logs.map(|log| format!("the end of {log}'s log:\n  {}", control::end_of_log(layout, &log)));
@@ -200,22 +182,15 @@ fn ready(layout: &Layout, setup: &Setup, node: Node, last: Option<&String>) -> R
     }
 }
 
-/// When a node was last heard of.
-fn heartbeat(layout: &Layout, setup: &Setup, node: Node) -> Result<String> {
+/// Returns the `renewTime` of the node's Lease.
+fn heartbeat(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String> {
     let mut get = control::kubectl(layout, &setup.programs);
-    get.args([
-        "get",
-        "lease",
-        "--namespace=kube-node-lease",
-        &node.name(),
-        "-o",
-        "jsonpath={.spec.renewTime}",
-    ]);
-    command::output(get.arg("--request-timeout=2s"))
+    get.args(["get", "lease", "--namespace=kube-node-lease", &node.name()]);
+    command::output(get.args(["-o", "jsonpath={.spec.renewTime}", "--request-timeout=2s"]))
 }
 
-/// Puts `kubectl` and `helm` where `rig env` points to.
-fn links(layout: &Layout, programs: &Programs) -> Result<()> {
+/// Links `kubectl` and `helm` into the directory that `rig env` adds to `PATH`.
+fn link_programs(layout: &RigLayout, programs: &RigPrograms) -> Result<()> {
     let directory = layout.home().join("bin");
     std::fs::create_dir_all(&directory).context("creating the directory of programs")?;
     for (name, target) in [("kubectl", &programs.kube), ("helm", &programs.helm)] {

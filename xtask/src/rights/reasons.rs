@@ -1,23 +1,21 @@
-//! Why each right is granted, and what limits it beyond the Role. The key holds the verbs, so that a new one asks for a look
-//! at both texts.
+//! The reason for each RBAC rule, and its limits beyond the Role. The key includes the verbs, so that adding
+//! a verb forces a review of both texts.
 
-/// One rule's texts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reason {
-    /// Resources and verbs as the rule has them.
+pub(super) struct Justification {
+    /// The key: the rule's resources and verbs, in the order of the Role.
     pub(super) rule: &'static str,
-    /// What it is needed for.
     pub(super) why: &'static str,
-    /// What limits it besides.
+    /// Restrictions beyond RBAC, such as an admission policy.
     pub(super) limit: &'static str,
 }
 
-const fn reason(rule: &'static str, why: &'static str, limit: &'static str) -> Reason {
-    Reason { rule, why, limit }
+const fn reason(rule: &'static str, why: &'static str, limit: &'static str) -> Justification {
+    Justification { rule, why, limit }
 }
 
 /// Rights of members.
-pub(super) const MEMBER: &[Reason] = &[
+pub(super) const MEMBER: &[Justification] = &[
     reason(
         "leases: get, list, watch, update",
         "The Lease says who leads. Members elect a leader by changing it.",
@@ -62,7 +60,7 @@ pub(super) const MEMBER: &[Reason] = &[
 ];
 
 /// Rights of the operator.
-pub(super) const OPERATOR: &[Reason] = &[
+pub(super) const OPERATOR: &[Justification] = &[
     reason(
         "postgresclusters, postgresroles, postgresdatabases: get, list, watch, patch",
         "What people ask for, and finalizers that order a deletion.",

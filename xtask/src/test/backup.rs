@@ -1,4 +1,5 @@
-//! The tests of `crates/backup` on real servers, with pgBackRest as the agent's image has it and an S3 server.
+//! Runs the tests of `crates/backup` on real servers, with an S3 server and the pgBackRest of the agent's
+//! image.
 
 use std::process::Command;
 

@@ -1,10 +1,10 @@
-//! What the operator's chart must render, and what it must refuse to.
+//! Checks the rendered text of the operator's chart, without a cluster.
 //!
-//! Decides on the text alone, without a cluster: the parts whose loss nobody would see in a running one (the policy that
-//! binds members' hands, K18; the operator's own budget and security context), and that a namespaced installation asks
-//! for no rights on the whole cluster. `tests` shows each rule red.
+//! The checks cover parts whose loss would go unnoticed in a running cluster: the admission policy that
+//! restricts members (K18), and the operator's disruption budget and security context. They also check that a
+//! namespaced installation asks for no cluster-wide rights. Each check returns a list of problems.
 
-/// Values that the chart's schema must refuse, each with what would come of it.
+/// Values that the chart's schema must refuse, each with the reason.
 pub(super) const REFUSED: [(&str, &str); 7] = [
     ("replicas=two", "no number of replicas"),
     ("defaultMajor=14", "a version of PostgreSQL that is too old"),
@@ -15,7 +15,8 @@ pub(super) const REFUSED: [(&str, &str); 7] = [
     ("agentImage=agent@sha256:4f5e", "a digest that no image has"),
 ];
 
-/// What the default rendering must hold: a kind, the end of the object's name, and pieces of its text.
+/// The objects that the default rendering must contain: the kind, the end of the name, and pieces of the
+/// text.
 const DEFAULTS: [(&str, &str, &[&str]); 8] = [
     (
         "Deployment",
@@ -41,14 +42,14 @@ const DEFAULTS: [(&str, &str, &[&str]); 8] = [
         "-operator-operator",
         &["failurePolicy: Fail", "'matriarch.dev/cluster' in"],
     ),
-    ("ValidatingAdmissionPolicyBinding", "-members", BOUND),
-    ("ValidatingAdmissionPolicyBinding", "-members-endpointslices", BOUND),
-    ("ValidatingAdmissionPolicyBinding", "-operator-operator", BOUND),
+    ("ValidatingAdmissionPolicyBinding", "-members", BINDING_PIECES),
+    ("ValidatingAdmissionPolicyBinding", "-members-endpointslices", BINDING_PIECES),
+    ("ValidatingAdmissionPolicyBinding", "-operator-operator", BINDING_PIECES),
 ];
 /// What a `ValidatingAdmissionPolicyBinding` must contain: without a binding, a policy has no effect.
-const BOUND: &[&str] = &["policyName: ", "validationActions:", "Deny"];
+const BINDING_PIECES: &[&str] = &["policyName: ", "validationActions:", "Deny"];
 
-/// What the default rendering lacks; empty when it is right.
+/// Lists the parts of [`DEFAULTS`] that the default rendering lacks.
 pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
     let mut lacking = Vec::new();
     for (kind, name, pieces) in DEFAULTS {
@@ -60,7 +61,7 @@ pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
             lacking.push(format!("no {kind} …{name}"));
             continue;
         };
-        // Whole lines where a longer one would mean something else (`replicas: 20`).
+        // `replicas: 2` must match a whole line, or `replicas: 20` would pass too.
         let has = |piece: &str| {
             text.lines().any(|line| line.trim() == piece)
                 || (!piece.starts_with("replicas") && text.contains(piece))
@@ -75,8 +76,8 @@ pub(super) fn missing_parts(rendered: &str) -> Vec<String> {
     lacking
 }
 
-/// Rights on the whole cluster in a rendering with `watchNamespaces`; empty when it is right. Roles that only add to the
-/// users' own (`aggregate-to-…`) give the operator nothing.
+/// Lists the cluster-wide rights in a rendering with `watchNamespaces`. Aggregated roles are allowed, because
+/// they extend the roles of users and grant the operator nothing.
 pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
     objects(rendered)
         .filter(|(kind, text)| match *kind {
@@ -88,7 +89,7 @@ pub(super) fn cluster_wide_rights(rendered: &str) -> Vec<String> {
         .collect()
 }
 
-/// What OpenShift would refuse in a rendering; empty when it is right.
+/// Lists the problems that a rendering would have on OpenShift.
 pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
     let expected =
         [("runAsUser", false), ("MATRIARCH_OPENSHIFT", true), ("[endpointslices/restricted]", true)];
@@ -100,7 +101,7 @@ pub(super) fn unfit_for_openshift(rendered: &str) -> Vec<String> {
     wrong.map(|(text, is_needed)| format!("{} {text}", if is_needed { "no" } else { "a fixed" })).collect()
 }
 
-/// Images in a rendering of `digest-values.yaml` that are not chosen by their digest; empty when it is right.
+/// Lists the images in a rendering of `digest-values.yaml` that are not pinned by digest.
 pub(super) fn images_without_digest(rendered: &str) -> Vec<String> {
     let named: Vec<&str> = rendered
         .lines()
@@ -109,13 +110,13 @@ pub(super) fn images_without_digest(rendered: &str) -> Vec<String> {
             ["image: ", "--agent-image=", "--default-image="].iter().any(|it| line.starts_with(it))
         })
         .collect();
-    // The operator, the agent, and two versions of PostgreSQL.
+    // Expect four images: the operator, the agent, and two versions of PostgreSQL.
     let few = (named.len() < 4).then(|| format!("only {} images", named.len()));
     let tagged = named.iter().filter(|line| !line.contains("@sha256:") || line.contains(":replaced"));
     few.into_iter().chain(tagged.map(|line| format!("no digest alone decides in {line:?}"))).collect()
 }
 
-/// Kind and text of each object.
+/// Yields the kind and the text of each object.
 fn objects(rendered: &str) -> impl Iterator<Item = (&str, &str)> {
     rendered.split("\n---").filter_map(|text| {
         let kind = text.lines().find_map(|line| line.strip_prefix("kind: "))?;
@@ -128,19 +129,19 @@ mod tests {
     use super::*;
 
     fn good() -> String {
-        DEFAULTS.iter().map(one).collect()
+        DEFAULTS.iter().map(render_object).collect()
     }
 
-    fn one((kind, name, pieces): &(&str, &str, &[&str])) -> String {
+    fn render_object((kind, name, pieces): &(&str, &str, &[&str])) -> String {
         format!("---\nkind: {kind}\nmetadata:\n  name: a{name}\nspec:\n  {}\n", pieces.join("\n  "))
     }
 
     #[test]
-    fn whatever_is_taken_away_is_missed() {
+    fn every_missing_part_is_reported() {
         assert_eq!(missing_parts(&good()), Vec::<String>::new());
         for object in &DEFAULTS {
             let (kind, name, pieces) = object;
-            let there = one(object);
+            let there = render_object(object);
             assert_eq!(missing_parts(&good().replace(&there, "")), [format!("no {kind} …{name}")]);
             for piece in *pieces {
                 let without = there.replace(&format!("  {piece}\n"), "");
@@ -171,12 +172,7 @@ mod tests {
         let aggregated = "---\nkind: ClusterRole\nmetadata:\n  labels:\n    rbac.authorization.k8s.io/aggregate-to-view: \"true\"\n";
         let role = "---\nkind: Role\n";
         assert!(cluster_wide_rights(&format!("{aggregated}{role}")).is_empty());
-        assert_eq!(
-            cluster_wide_rights(&format!(
-                "{aggregated}---\nkind: ClusterRole\n---\nkind: ClusterRoleBinding\n"
-            ))
-            .len(),
-            2
-        );
+        let cluster_wide = "---\nkind: ClusterRole\n---\nkind: ClusterRoleBinding\n";
+        assert_eq!(cluster_wide_rights(&format!("{aggregated}{cluster_wide}")).len(), 2);
     }
 }

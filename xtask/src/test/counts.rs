@@ -5,25 +5,23 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// The results of tests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
     pub(crate) skipped: u64,
-    /// The first lines of each failure. They are printed again at the end of the run, where they are easier to find.
+    /// The first lines of each failure. They are printed again at the end of the run, where they are easier
+    /// to find.
     pub(crate) failures: Vec<String>,
 }
 
 impl Counts {
-    /// One check that passed.
     pub(crate) fn passed() -> Self {
         Self { passed: 1, ..Self::default() }
     }
 
-    /// One check that failed, with its message.
-    pub(crate) fn failed(told: impl Into<String>) -> Self {
-        Self { failed: 1, failures: vec![told.into()], ..Self::default() }
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self { failed: 1, failures: vec![message.into()], ..Self::default() }
     }
 }
 
@@ -46,26 +44,26 @@ impl std::fmt::Display for Counts {
     }
 }
 
-/// Runs a test program. When it fails without a failed test, for example because a crate does not compile, that counts
-/// as one failure.
+/// Runs a test program. When it fails without a failed test, for example because a crate does not compile,
+/// that counts as one failure.
 pub(crate) fn run_tests(mut command: Command) -> Result<Counts> {
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
     command.stdin(Stdio::null()).stdout(writer.try_clone().context("copying a pipe")?).stderr(writer);
     let mut child =
         command.spawn().with_context(|| format!("starting {}", command.get_program().display()))?;
-    drop(command); // Or our own copies of the pipe's writing end would keep it open for ever.
+    drop(command); // Closes our copies of the pipe's write end, or the reader would never see EOF.
     let mut counts = Counts::default();
-    let mut to_tell = 0;
+    let mut lines_to_keep = 0;
     for line in BufReader::new(reader).lines() {
         let line = line.context("reading the output of tests")?;
         let more = lines_of_failure(&line);
         match (more, counts.failures.last_mut()) {
             (Some(lines), _) => {
-                to_tell = lines;
+                lines_to_keep = lines;
                 counts.failures.push(line.clone());
             }
-            (None, Some(failure)) if to_tell > 0 => {
-                to_tell -= 1;
+            (None, Some(failure)) if lines_to_keep > 0 => {
+                lines_to_keep -= 1;
                 failure.push_str("\n  ");
                 failure.push_str(&line);
             }
@@ -85,8 +83,8 @@ pub(crate) fn run_tests(mut command: Command) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Reads the closing line of libtest, `test result: ok. 3 passed; 1 failed; …`, or of our own programs, `3 passed, 1
-/// failed, 2 skipped`.
+/// Parses the summary line of libtest (`test result: ok. 3 passed; 1 failed; …`) or of our own test programs
+/// (`3 passed, 1 failed, 2 skipped`).
 fn summary(line: &str) -> Option<Counts> {
     let text = match line.strip_prefix("test result: ") {
         Some(rest) => rest.split_once(". ").map(|(_, numbers)| numbers)?,
@@ -106,8 +104,8 @@ fn summary(line: &str) -> Option<Counts> {
     Some(counts)
 }
 
-/// If this line begins a failure, returns how many more lines belong to it. Recognises the output of libtest, panics,
-/// scenarios and the agent tests.
+/// If this line begins a failure, returns how many more lines belong to it. Recognizes the output of libtest,
+/// panics, scenarios and the agent tests.
 fn lines_of_failure(line: &str) -> Option<usize> {
     if line.starts_with("test ") && line.ends_with(" FAILED") {
         Some(0)
@@ -120,7 +118,7 @@ fn lines_of_failure(line: &str) -> Option<usize> {
     }
 }
 
-/// Whether this is one of thousands of lines that say nothing new.
+/// Whether the line only reports progress or a passed test.
 fn is_noise(line: &str) -> bool {
     let line = line.trim();
     line.is_empty()
@@ -155,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_dies_without_a_word_failed() {
+    fn a_silent_failure_counts_as_one() {
         let counts = run_tests(Command::new("false")).unwrap();
         assert_eq!((counts.passed, counts.failed, counts.failures.len()), (0, 1, 1));
     }
 
     #[test]
-    fn what_failed_is_told_again_with_its_first_lines() {
+    fn the_first_lines_of_a_failure_are_kept() {
         let mut program = Command::new("printf");
         program.arg("fine\nclone: FAILED in world 2: it hangs\nbecause\n3 passed, 1 failed\n");
         let counts = run_tests(program).unwrap();

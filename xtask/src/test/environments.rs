@@ -9,8 +9,8 @@ use crate::rig::StartedRig;
 
 const RIG: &str = "environment";
 
-/// Version of Kubernetes, IP families and cluster domain. The oldest and the newest version come first, because only
-/// these two run by default.
+/// Version of Kubernetes, IP families and cluster domain. The oldest and the newest version come first,
+/// because only these two run by default.
 const ENVIRONMENTS: [[&str; 3]; 4] = [
     ["1.33.4", "dual", "example.test"],
     ["1.37.3", "ipv6", "cluster.local"],

@@ -1,7 +1,7 @@
-//! What this workspace may depend on: `cargo deny` with the rules of `deny.toml`.
+//! Checks the workspace's dependencies with `cargo deny` and the rules in `deny.toml`.
 //!
-//! Licences, sources and bans are judged by Cargo.lock alone. Known vulnerabilities are in a repository on GitHub,
-//! which not every machine reaches: where it cannot be fetched, one line says so, and nothing fails.
+//! Licenses, sources and bans need only Cargo.lock. The database of vulnerabilities is on GitHub, which not
+//! every machine can reach. If it cannot be fetched, that check prints a note and passes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -15,10 +15,9 @@ use crate::{checkout, command};
 
 /// The version of `cargo-deny` to install if it is missing.
 const VERSION: &str = "0.19.0";
-/// How long fetching the advisories may take, in seconds.
-const PATIENCE: &str = "120";
+const FETCH_SECONDS: &str = "120";
 
-/// Every rule with its offenders.
+/// Returns the name of each rule with the dependencies that violate it.
 pub(crate) fn rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>)> {
     let deny = program().map(|program| Deny { program, tree: tree.to_owned() });
     let judged = |rule: fn(&Deny) -> Result<Vec<String>>| match &deny {
@@ -31,28 +30,28 @@ pub(crate) fn rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>)> {
     ]
 }
 
-/// Runs `cargo-deny` on one tree.
 struct Deny {
     program: PathBuf,
     tree: PathBuf,
 }
 
 impl Deny {
-    /// Dependencies whose licence, source or name `deny.toml` does not allow.
+    /// Lists the dependencies whose license, source or name `deny.toml` does not allow.
     fn allowed(&self) -> Result<Vec<String>> {
         self.check(&["bans", "licenses", "sources"])
     }
 
-    /// Dependencies with an advisory, if the database of them can be fetched.
+    /// Lists the dependencies with a security advisory, or none if the database cannot be fetched.
     fn advisories(&self) -> Result<Vec<String>> {
         let mut fetch = Command::new("timeout");
-        fetch.arg(PATIENCE).arg(&self.program).args(["--format=json", "fetch", "db"]);
+        fetch.arg(FETCH_SECONDS).arg(&self.program).args(["--format=json", "fetch", "db"]);
         let fetched = self.run(&mut fetch)?;
         if fetched.status.success() {
             return self.check(&["--disable-fetch", "advisories"]);
         }
-        let told = findings(&String::from_utf8_lossy(&fetched.stderr));
-        let reason = told.into_iter().next().unwrap_or_else(|| format!("no answer within {PATIENCE} s"));
+        let reported = findings(&String::from_utf8_lossy(&fetched.stderr));
+        let reason =
+            reported.into_iter().next().unwrap_or_else(|| format!("no answer within {FETCH_SECONDS} s"));
         println!("advisories were not checked: {reason}");
         Ok(Vec::new())
     }
@@ -79,7 +78,7 @@ impl Deny {
 fn program() -> Result<PathBuf> {
     // Tests call this concurrently.
     static INSTALL: Mutex<()> = Mutex::new(());
-    if command::output(&mut command::command("cargo-deny", ["--version"])).is_ok() {
+    if command::is_installed("cargo-deny") {
         return Ok("cargo-deny".into());
     }
     let _one = INSTALL.lock().unwrap_or_else(PoisonError::into_inner);
@@ -88,10 +87,10 @@ fn program() -> Result<PathBuf> {
     Ok(installed.join("bin/cargo-deny"))
 }
 
-/// Installs `cargo-deny` into a directory: from conda-forge if micromamba is available, which takes seconds, or else
-/// from source, which takes minutes.
+/// Installs `cargo-deny` into a directory: from conda-forge if micromamba is available, which takes seconds,
+/// or else from source, which takes minutes.
 fn install(directory: &Path) -> Result<()> {
-    if command::output(&mut command::command("micromamba", ["--version"])).is_ok() {
+    if command::is_installed("micromamba") {
         let mut install =
             command::command("micromamba", ["create", "--yes", "--no-rc", "--override-channels"]);
         install.args(["--channel=conda-forge", &format!("cargo-deny={VERSION}"), "--prefix"]).arg(directory);
@@ -110,8 +109,8 @@ fn findings(report: &str) -> Vec<String> {
     report.lines().filter_map(|line| finding(&serde_json::from_str(line).ok()?)).collect()
 }
 
-fn finding(told: &Value) -> Option<String> {
-    let fields = &told["fields"];
+fn finding(reported: &Value) -> Option<String> {
+    let fields = &reported["fields"];
     let message = fields["message"].as_str()?;
     if fields["level"] == "ERROR" {
         return Some(message.to_owned());
@@ -122,7 +121,7 @@ fn finding(told: &Value) -> Option<String> {
     let list = |name: &str| fields[name].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = &list("graphs").first()?["Krate"];
     let (name, version) = (name["name"].as_str()?, name["version"].as_str()?);
-    // A label points at a piece of some text: at a licence, a source, a reason, and often at the crate itself.
+    // A label quotes a license, a source or a reason. Skip the labels that only repeat the crate's name.
     let labels = list("labels").iter().filter_map(|label| label["span"].as_str());
     let labels = labels.filter(|span| !span.starts_with(name));
     let notes = list("notes").iter().filter_map(Value::as_str);
@@ -138,14 +137,14 @@ mod tests {
 
     use super::*;
 
-    /// A package that depends on a crate of crates.io, rules for it, and an advisory about that crate in a database
-    /// that git finds in place of the one on GitHub.
-    struct World {
+    /// A package that depends on `itoa`, its `deny.toml`, and a local database with an advisory about `itoa`.
+    /// Git is configured to fetch that database instead of the one on GitHub.
+    struct Fixture {
         directory: tempfile::TempDir,
         deny: Deny,
     }
 
-    fn world(rules: &str) -> World {
+    fn fixture(rules: &str) -> Fixture {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().display().to_string();
         let write = |path: &str, text: &str| {
@@ -186,28 +185,28 @@ mod tests {
             ),
         );
         let real = program().unwrap().display().to_string();
-        // Let `install` write the script. If this process opened it for writing, a child that another test forks could
-        // inherit the descriptor, and running the script would fail with `ETXTBSY`.
+        // Let `install` write the script. If this process opened it for writing, a child that another test
+        // forks could inherit the descriptor, and running the script would fail with `ETXTBSY`.
         let program = directory.path().join("deny");
         let mut install = command::command("install", ["--mode=755", "/dev/stdin"]);
         let script = format!("#!/bin/sh\nGIT_CONFIG_GLOBAL={root}/git exec {real} \"$@\"\n");
         command::feed(install.arg(&program), script.as_bytes()).unwrap();
         let tree = directory.path().join("tree");
-        World { directory, deny: Deny { program, tree } }
+        Fixture { directory, deny: Deny { program, tree } }
     }
 
     #[test]
     fn a_dependency_under_another_licence_is_an_offender() {
-        let found = world("[licenses]\nallow = [\"ISC\", \"MIT\"]\n").deny.allowed().unwrap();
+        let found = fixture("[licenses]\nallow = [\"ISC\", \"MIT\"]\n").deny.allowed().unwrap();
         assert_eq!(found, Vec::<String>::new());
-        let found = world("[licenses]\nallow = [\"ISC\"]\n").deny.allowed().unwrap();
+        let found = fixture("[licenses]\nallow = [\"ISC\"]\n").deny.allowed().unwrap();
         assert!(found.len() == 2 && found.iter().any(|it| it.starts_with("itoa 1")), "{found:?}");
         assert!(found.iter().all(|it| it.contains("license") && it.contains("MIT")), "{found:?}");
     }
 
     #[test]
     fn a_dependency_with_an_advisory_is_an_offender() {
-        let found = world("").deny.advisories().unwrap();
+        let found = fixture("").deny.advisories().unwrap();
         let [only] = &found[..] else { panic!("{found:?}") };
         assert!(only.starts_with("itoa 1") && only.contains("Wrong numbers"), "{only}");
         assert!(only.contains("RUSTSEC-2026-0001"), "{only}");
@@ -215,8 +214,8 @@ mod tests {
 
     #[test]
     fn advisories_out_of_reach_fail_nothing() {
-        let world = world("");
-        fs::remove_dir_all(world.directory.path().join("database")).unwrap();
-        assert_eq!(world.deny.advisories().unwrap(), Vec::<String>::new());
+        let fixture = fixture("");
+        fs::remove_dir_all(fixture.directory.path().join("database")).unwrap();
+        assert_eq!(fixture.deny.advisories().unwrap(), Vec::<String>::new());
     }
 }
