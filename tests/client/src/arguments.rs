@@ -1,4 +1,4 @@
-//! The command line.
+//! The subcommands of the client, and the parsers for values that several of them take.
 
 pub(crate) mod check;
 mod connect;
@@ -11,21 +11,22 @@ use std::time::Duration;
 
 use clap::Parser;
 
-/// Writes rows, keeps its own log of what was acknowledged, and judges a database by it.
+/// Writes rows, logs which writes were acknowledged, and checks a database against that log.
 #[derive(Parser)]
 #[command(name = "matriarch-client", version)]
-pub(crate) enum Command {
+pub(crate) enum ClientCommand {
     /// Writes (and reads, with --read-host) until it is stopped, then exits with 0.
-    Write(Box<write::Write>),
-    /// Reads only.
-    Read(read::Read),
-    /// Compares logs with the database. Exits with 1 if a guarantee is violated, with 2 if the check cannot run.
-    Check(check::Check),
+    Write(Box<write::WriteArguments>),
+    /// Queries the database periodically, and logs which server answers.
+    Read(read::ReadArguments),
+    /// Compares logs with the database. Exits with 1 if a guarantee is violated, with 2 if the check cannot
+    /// run.
+    Check(check::CheckArguments),
     /// Prints a summary of one log.
-    Summary(check::SummaryOf),
+    Summary(check::SummaryArguments),
 }
 
-impl Command {
+impl ClientCommand {
     pub(crate) async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
             Self::Write(arguments) => arguments.run().await,
@@ -65,14 +66,14 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        <Command as clap::CommandFactory>::command().debug_assert();
+        <ClientCommand as clap::CommandFactory>::command().debug_assert();
     }
 
     #[test]
-    fn what_the_end_to_end_tests_pass_is_understood() {
+    fn the_options_of_the_end_to_end_tests_are_accepted() {
         let line = "matriarch-client write --id c1 --ca-file /app/ca.crt --log-dir /log --kept 5ms --fresh 50ms --host h \
                     --transfers 50ms --appends 50ms --read-host r --fresh-at-once 40 --observe one,two --cheap-logins";
-        assert!(Command::try_parse_from(line.split_whitespace()).is_ok());
+        assert!(ClientCommand::try_parse_from(line.split_whitespace()).is_ok());
     }
 
     #[test]

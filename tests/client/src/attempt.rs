@@ -1,71 +1,72 @@
 //! The content of a log: the writer's identity, and each attempt with its times and its outcome.
 
-use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use tokio_postgres::types::FromSql;
 
 use crate::clock;
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::{AttemptOutcome, Failure};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Attempt {
+pub(crate) struct LoggedAttempt {
     /// The attempt's number, from 1.
     pub(crate) n: i64,
-    pub(crate) outcome: Outcome,
-    /// When it began, in microseconds since 1970 by the steady clock.
+    pub(crate) outcome: AttemptOutcome,
+    /// When the attempt began, in microseconds since 1970 by [`clock::now`].
     pub(crate) began: u64,
-    /// When its outcome was known, by the same clock.
+    /// When the outcome was known, by the same clock.
     pub(crate) ended: u64,
     /// The wall-clock time when the outcome was known, in microseconds since 1970.
     #[serde(default)]
     pub(crate) wall: u64,
-    /// The server that answered.
+    /// The address of the server that answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) server: Option<IpAddr>,
-    /// The port it answered on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<u16>,
-    /// The timeline that server wrote to.
+    /// The timeline that the server wrote to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<u32>,
     /// For a reader: whether the server was in recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) in_recovery: Option<bool>,
-    /// For an append: its place in the list, as acknowledged.
+    /// For an append: the acknowledged position in the list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<i64>,
     /// The SQLSTATE of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<Box<str>>,
-    /// The error message of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) text: Option<Box<str>>,
 }
 
-/// The details that the server returns with an acknowledgement.
+/// The details that the server returns with an acknowledgment. [`LoggedAttempt`] describes the fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Answer {
-    /// The server's address; none over a Unix socket.
+pub(crate) struct ServerReply {
+    /// `None` over a Unix socket.
     pub(crate) server: Option<IpAddr>,
     pub(crate) port: Option<u16>,
     pub(crate) timeline: Option<u32>,
-    /// For a reader.
     pub(crate) in_recovery: Option<bool>,
-    /// For an append.
     pub(crate) position: Option<i64>,
 }
 
-impl Attempt {
-    /// An attempt that ends now.
-    pub(crate) fn ended_now(n: i64, began: u64, result: Result<Answer, Failure>) -> Self {
+/// Returns `None` if the column is NULL, missing or of another type.
+pub(crate) fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> Option<T> {
+    row.try_get(index).ok()
+}
+
+impl LoggedAttempt {
+    pub(crate) fn ended_now(n: i64, began: u64, result: Result<ServerReply, Failure>) -> Self {
         let (answer, failure) = match result {
             Ok(answer) => (answer, None),
-            Err(failure) => (Answer::default(), Some(failure)),
+            Err(failure) => (ServerReply::default(), Some(failure)),
         };
         Self {
             n,
-            outcome: failure.as_ref().map_or(Outcome::Ok, Failure::outcome),
+            outcome: failure.as_ref().map_or(AttemptOutcome::Ok, Failure::outcome),
             began,
             ended: clock::now(),
             wall: clock::wall(),
@@ -79,41 +80,24 @@ impl Attempt {
         }
     }
 
-    /// The server that answered, identified by address and port.
-    pub(crate) fn member(&self) -> Option<Member> {
-        self.server.map(|address| Member { address, port: self.port.unwrap_or_default() })
-    }
-}
-
-/// A server as its clients know it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Member {
-    pub(crate) address: IpAddr,
-    /// Its own port; 0 when unknown.
-    pub(crate) port: u16,
-}
-
-impl fmt::Display for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.address {
-            IpAddr::V4(address) => write!(f, "{address}:{}", self.port),
-            IpAddr::V6(address) => write!(f, "[{address}]:{}", self.port),
-        }
+    /// The address and port of the server that answered. An unknown port is 0.
+    pub(crate) fn member(&self) -> Option<SocketAddr> {
+        self.server.map(|address| SocketAddr::new(address, self.port.unwrap_or_default()))
     }
 }
 
 /// Describes the writer or reader that a journal belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct WriterIdentity {
     /// The writer's name, as in its rows.
     pub(crate) writer: String,
-    pub(crate) mode: Mode,
+    pub(crate) mode: ConnectionMode,
     pub(crate) host: String,
     /// The table's name, which is also the prefix of the other workloads' tables.
     pub(crate) table: String,
     #[serde(default)]
     pub(crate) workload: Workload,
-    /// How many accounts or lists there are.
+    /// The number of accounts or lists.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) size: i32,
 }
@@ -124,20 +108,21 @@ fn is_zero(size: &i32) -> bool {
 }
 
 /// How a writer or a reader connects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Mode {
+pub(crate) enum ConnectionMode {
     /// A new connection for each attempt.
     Fresh,
-    /// One connection, as long as it lasts.
+    /// One connection, which is replaced only after a failure.
     Kept,
-    /// One connection, which always reconnects to the same address, even if the name resolves differently by then.
+    /// One connection, which always reconnects to the same address, even if the name resolves differently by
+    /// then.
     Pinned,
     /// A reader with a new connection for each query.
     Read,
 }
 
-impl Mode {
+impl ConnectionMode {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Fresh => "fresh",
@@ -149,9 +134,7 @@ impl Mode {
 }
 
 /// What a writer writes.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Workload {
     /// Single rows.

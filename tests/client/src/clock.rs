@@ -1,9 +1,9 @@
 //! The two clocks that timestamp every line of a log.
 //!
-//! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the wall clock
-//! cannot create or hide a gap. `wall` reads the wall clock directly. The anchor records both clocks at the start of a
-//! process. With it, the logs of several processes of one boot can be aligned exactly, even if the wall clock was
-//! stepped between their starts.
+//! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the
+//! wall clock cannot create or hide a gap. `wall` reads the wall clock directly. The anchor records both
+//! clocks at the start of a process. With it, the logs of several processes of one boot can be aligned
+//! exactly, even if the wall clock was stepped between their starts.
 
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -25,8 +25,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` unless both are from the
-    /// same boot; only wall time is comparable then.
+    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` unless both are
+    /// from the same boot; only wall time is comparable then.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;
@@ -36,7 +36,6 @@ impl Anchor {
     }
 }
 
-/// This process's anchor.
 pub(crate) fn anchor() -> &'static Anchor {
     START.get_or_init(|| Anchor {
         boot: std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -46,7 +45,7 @@ pub(crate) fn anchor() -> &'static Anchor {
     })
 }
 
-/// Microseconds since 1970, never going back within a process.
+/// Microseconds since 1970. Never decreases within a process.
 pub(crate) fn now() -> u64 {
     let anchor = anchor();
     anchor.wall + monotonic().saturating_sub(anchor.monotonic)
@@ -68,10 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_of_the_wall_clock_between_two_starts_is_taken_out() {
+    fn a_step_of_the_wall_clock_between_two_starts_is_compensated() {
         let anchor = |boot: &str, monotonic, wall| Anchor { boot: boot.to_owned(), monotonic, wall };
         let first = anchor("b", 1_000_000, 9_000_000);
-        // Two seconds later, after the wall clock went back by five.
+        // This process starts two seconds later, after the wall clock was set back by five seconds.
         let second = anchor("b", 3_000_000, 6_000_000);
         assert_eq!(first.shift_to(&first), Some(0));
         assert_eq!(second.shift_to(&first), Some(5_000_000));

@@ -1,44 +1,45 @@
 //! The HTTP endpoints by which a test controls a running client, through the pod proxy of the API server.
 //!
 //! - `/healthz`, `/summary?from=&to=` (microseconds since 1970), `/stop` (waits for the last attempt).
-//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database, through `host` if given.
-//!   `with` adds the logs of the clients at these addresses, `earlier` this client's logs from before a restart.
+//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database, through `host` if
+//!   given. `with` adds the logs of the clients at these addresses, `earlier` this client's logs from before
+//!   a restart.
 //! - `/observed?from=&to=` returns the observations of each member.
 //! - `/ask?host=&at=` returns which server answers at this host or address, and whether it is in recovery.
-//! - `/log` returns all logs, `/log?workload=` those of one workload; `any` leaves out only the observers' logs.
+//! - `/log` returns all logs, `/log?workload=` those of one workload; `any` leaves out only the observers'
+//!   logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::arguments::check::ended;
+use crate::arguments::check::with_end_time;
 use crate::clock;
-use crate::journal::{Journal, Log};
-use crate::observer::observation::{Observations, Observed};
+use crate::journal::{Journal, WriterLog};
+use crate::observer::observation::{Observations, ObservedHost};
 use crate::other_logs;
-use crate::report::summary::{Summary, summarise};
-use crate::report::{Logs, Report};
-use crate::session::Connector;
+use crate::report::summary::{Summary, summarize};
+use crate::report::{CheckReport, Logs};
+use crate::session::{Connector, SessionTimeouts};
 
-/// The longest request head that is read.
-const LONGEST_HEAD: usize = 8192;
-/// The longest time for a whole request.
-const REQUEST: Duration = Duration::from_secs(120);
+const MAX_HEAD_BYTES: usize = 8192;
+/// The timeout for handling one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much the clocks of different machines may differ, in microseconds.
 const SKEW: u64 = 1_000_000;
-/// Statements of the longest attempt, a transfer.
-const STATEMENTS: u32 = 5;
+/// A transfer is the longest attempt.
+const MAX_STATEMENTS_PER_ATTEMPT: u32 = 5;
 
 /// What a PostgreSQL server reports about itself.
 #[derive(Serialize)]
-struct Answer {
+struct ServerInfo {
     server: Option<String>,
     in_recovery: bool,
     started: String,
@@ -46,29 +47,27 @@ struct Answer {
     work_mem: String,
 }
 
-/// The state of the HTTP server.
 pub(crate) struct Control {
-    /// All logs.
+    /// The logs of writers and readers.
     pub(crate) journals: Vec<Arc<Journal>>,
-    /// All logs of observers.
     pub(crate) observers: Vec<Arc<Observations>>,
     pub(crate) connector: Arc<Connector>,
-    /// Ends the writers.
+    /// Sending `true` stops all writers, readers and observers.
     pub(crate) stop: watch::Sender<bool>,
 }
 
 impl Control {
-    /// Answers until the process ends.
+    /// Serves requests until the process exits.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let control = self.clone();
                     tokio::spawn(async move {
-                        match timeout(REQUEST, control.answer(stream)).await {
+                        match timeout(REQUEST_TIMEOUT, control.answer(stream)).await {
                             Ok(Ok(())) => {}
                             Ok(Err(error)) => eprintln!("request: {error:#}"),
-                            Err(_) => eprintln!("request: took longer than {REQUEST:?}"),
+                            Err(_) => eprintln!("request: took longer than {REQUEST_TIMEOUT:?}"),
                         }
                     });
                 }
@@ -80,10 +79,10 @@ impl Control {
         }
     }
 
-    async fn answer(&self, mut stream: TcpStream) -> anyhow::Result<()> {
+    async fn answer(&self, mut stream: TcpStream) -> Result<()> {
         let mut head = Vec::new();
         while !head.windows(4).any(|window| window == b"\r\n\r\n") {
-            anyhow::ensure!(head.len() < LONGEST_HEAD, "the request's head is too long");
+            anyhow::ensure!(head.len() < MAX_HEAD_BYTES, "the request's head is too long");
             let n = stream.read_buf(&mut head).await?;
             anyhow::ensure!(n > 0, "the request ended within its head");
         }
@@ -108,7 +107,7 @@ impl Control {
         Ok(())
     }
 
-    async fn route(&self, path: &str, query: &BTreeMap<&str, &str>) -> anyhow::Result<Option<Vec<u8>>> {
+    async fn route(&self, path: &str, query: &BTreeMap<&str, &str>) -> Result<Option<Vec<u8>>> {
         let time = |key: &str| query.get(key).map(|text| text.parse::<u64>().context("a time")).transpose();
         Ok(Some(match path {
             "/healthz" => b"\"ok\"".to_vec(),
@@ -141,7 +140,7 @@ impl Control {
         }))
     }
 
-    async fn ask(&self, host: Option<&str>, at: Option<&str>) -> anyhow::Result<Answer> {
+    async fn ask(&self, host: Option<&str>, at: Option<&str>) -> Result<ServerInfo> {
         let at = at.map(str::parse).transpose().context("`at` is no address")?;
         let through = host.map(|host| match at {
             Some(address) => self.connector.at(host, address),
@@ -152,7 +151,7 @@ impl Control {
                    current_setting('server_version'), current_setting('work_mem')";
         let rows = session.run(sql, &[]).await.map_err(|failure| anyhow::anyhow!("{}", failure.text()))?;
         let row = rows.first().context("no row")?;
-        Ok(Answer {
+        Ok(ServerInfo {
             server: row.try_get(0)?,
             in_recovery: row.try_get(1)?,
             started: row.try_get(2)?,
@@ -161,7 +160,7 @@ impl Control {
         })
     }
 
-    async fn lines(&self, workload: Option<&str>) -> anyhow::Result<Vec<u8>> {
+    async fn lines(&self, workload: Option<&str>) -> Result<Vec<u8>> {
         let wanted = |journal: &&Arc<Journal>| {
             workload.is_none_or(|workload| ["any", journal.identity.workload.word()].contains(&workload))
         };
@@ -174,49 +173,47 @@ impl Control {
         Ok(all)
     }
 
-    /// Ends all writers, readers and observers.
-    pub(crate) async fn stop(&self) -> anyhow::Result<()> {
+    /// Stops all writers, readers and observers, and waits until their logs are finished.
+    pub(crate) async fn stop(&self) -> Result<()> {
         self.stop.send_replace(true);
-        self.ended().await
+        self.wait_for_logs().await
     }
 
-    /// Summarises the attempts that ended between these times, without querying the database.
+    /// Summarizes the attempts that ended between these times, without querying the database.
     pub(crate) fn summaries(&self, from: Option<u64>, to: Option<u64>) -> Vec<Summary> {
         let summary = |journal: &Arc<Journal>| {
             let until = to.unwrap_or(u64::MAX).min(journal.ended().unwrap_or_else(clock::now));
-            journal.look(|attempts| summarise(&journal.identity, attempts, from.unwrap_or(0), until))
+            journal.with_attempts(|attempts| summarize(&journal.identity, attempts, from.unwrap_or(0), until))
         };
         self.journals.iter().map(summary).collect()
     }
 
-    fn observed(&self, from: Option<u64>, to: Option<u64>) -> Vec<Observed> {
-        let between = (from.unwrap_or(0), to.unwrap_or(u64::MAX));
-        self.observers.iter().map(|observer| observer.observed(between.0, between.1)).collect()
+    fn observed(&self, from: Option<u64>, to: Option<u64>) -> Vec<ObservedHost> {
+        let (from, to) = (from.unwrap_or(0), to.unwrap_or(u64::MAX));
+        self.observers.iter().map(|observer| observer.observed(from, to)).collect()
     }
 
-    async fn report(&self, host: Option<&str>, others: Vec<Log>) -> anyhow::Result<Report> {
+    async fn report(&self, host: Option<&str>, others: Vec<WriterLog>) -> Result<CheckReport> {
         let through = host.map(|host| self.connector.through(host));
         let connector = through.as_ref().unwrap_or(&self.connector);
-        let log = |journal: &Arc<Journal>| -> (Log, u64) {
-            (journal.log(), journal.ended().unwrap_or_else(clock::now))
-        };
-        let mut journals: Vec<(Log, u64)> = self.journals.iter().map(log).collect();
+        let log = |journal: &Arc<Journal>| (journal.log(), journal.ended().unwrap_or_else(clock::now));
+        let mut journals: Vec<(WriterLog, u64)> = self.journals.iter().map(log).collect();
         // Logs of one process share a clock, so they have no skew.
         let skew = if others.is_empty() { 0 } else { SKEW };
-        journals.extend(others.into_iter().map(ended));
+        journals.extend(others.into_iter().map(with_end_time));
         Logs::new(journals, self.observed(None, None), skew).judge(connector).await
     }
 
     /// Waits until every log is finished. The deadline allows for the timeouts of one last attempt.
-    async fn ended(&self) -> anyhow::Result<()> {
-        let bounds = self.connector.bounds;
-        let deadline =
-            Instant::now() + bounds.connect + bounds.statement * STATEMENTS + Duration::from_secs(2);
-        let going = || {
+    async fn wait_for_logs(&self) -> Result<()> {
+        let SessionTimeouts { connect, statement } = self.connector.timeouts;
+        let longest_attempt = connect + statement * MAX_STATEMENTS_PER_ATTEMPT;
+        let deadline = Instant::now() + longest_attempt + Duration::from_secs(2);
+        let unfinished = || {
             self.journals.iter().any(|journal| journal.ended().is_none())
                 || self.observers.iter().any(|observer| !observer.ended())
         };
-        while going() {
+        while unfinished() {
             anyhow::ensure!(Instant::now() < deadline, "a writer did not stop in time");
             sleep(Duration::from_millis(20)).await;
         }
@@ -224,6 +221,6 @@ impl Control {
     }
 }
 
-fn json<T: Serialize>(value: &T) -> anyhow::Result<Vec<u8>> {
+fn json<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     Ok(serde_json::to_vec(value)?)
 }

@@ -1,7 +1,8 @@
-//! The log of one writer or reader: one JSON line per attempt, written to the kernel before the next attempt starts.
+//! The log of one writer or reader: one JSON line per attempt, written to the kernel before the next attempt
+//! starts.
 //!
-//! A written line survives a crash of this process. [`Durability::Each`] and [`Durability::Every`] also protect it from
-//! a crash of the machine. An incomplete last line is ignored.
+//! A written line survives a crash of this process. [`SyncPolicy::Each`] and [`SyncPolicy::Every`] also
+//! protect it from a crash of the machine. An incomplete last line is ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -9,57 +10,52 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::attempt::{Attempt, Identity};
+use crate::attempt::{LoggedAttempt, WriterIdentity};
 use crate::clock::{self, Anchor};
 
-/// When lines are on stable storage.
+/// When a log is flushed to stable storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Durability {
-    /// When the kernel decides: lines survive the process, not the machine.
+pub(crate) enum SyncPolicy {
+    /// Never explicitly. Lines survive a crash of the process, but not of the machine.
     Kernel,
-    /// Before the next attempt.
+    /// After every line.
     Each,
-    /// At most this long after they were written, as long as more are written.
+    /// With the first line that is written this long after the last flush.
     Every(Duration),
 }
 
-/// A finished log.
+/// The content of one writer's or reader's log.
 #[derive(Debug, Clone)]
-pub(crate) struct Log {
-    pub(crate) identity: Identity,
+pub(crate) struct WriterLog {
+    pub(crate) identity: WriterIdentity,
     /// Aligns this log's times with those of other logs.
     pub(crate) anchor: Anchor,
-    /// Its attempts, in order.
-    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) attempts: Vec<LoggedAttempt>,
 }
 
-/// The first line.
+/// The first line of a log.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct JournalHeader {
     #[serde(flatten)]
-    identity: Identity,
+    identity: WriterIdentity,
     #[serde(default)]
     clock: Anchor,
 }
 
 /// An append-only file of JSON lines.
-pub(crate) struct Lines {
+pub(crate) struct JsonLinesFile {
     pub(crate) path: PathBuf,
     file: File,
-    durability: Durability,
+    durability: SyncPolicy,
     synced: Instant,
 }
 
-impl Lines {
-    /// Begins a new file with this line.
-    pub(crate) fn create<H: Serialize>(
-        path: PathBuf,
-        durability: Durability,
-        head: &H,
-    ) -> anyhow::Result<Self> {
+impl JsonLinesFile {
+    /// Creates the file, with `head` as its first line.
+    pub(crate) fn create<H: Serialize>(path: PathBuf, durability: SyncPolicy, head: &H) -> Result<Self> {
         let file = OpenOptions::new()
             .create_new(true)
             .write(true)
@@ -71,29 +67,29 @@ impl Lines {
     }
 
     /// Appends a line. The kernel has the line when this returns.
-    pub(crate) fn add<L: Serialize>(&mut self, line: &L) -> anyhow::Result<()> {
+    pub(crate) fn add<L: Serialize>(&mut self, line: &L) -> Result<()> {
         let mut line = serde_json::to_vec(line)?;
         line.push(b'\n');
         self.file.write_all(&line).with_context(|| format!("write {}", self.path.display()))?;
         let due = match self.durability {
-            Durability::Kernel => false,
-            Durability::Each => true,
-            Durability::Every(bound) => self.synced.elapsed() >= bound,
+            SyncPolicy::Kernel => false,
+            SyncPolicy::Each => true,
+            SyncPolicy::Every(interval) => self.synced.elapsed() >= interval,
         };
         if due { self.sync() } else { Ok(()) }
     }
 
-    /// Flushes the file to stable storage, except with [`Durability::Kernel`].
-    pub(crate) fn sync(&mut self) -> anyhow::Result<()> {
-        if self.durability != Durability::Kernel {
+    /// Flushes the file to stable storage, except with [`SyncPolicy::Kernel`].
+    pub(crate) fn sync(&mut self) -> Result<()> {
+        if self.durability != SyncPolicy::Kernel {
             self.file.sync_data().with_context(|| format!("flush {}", self.path.display()))?;
             self.synced = Instant::now();
         }
         Ok(())
     }
 
-    /// Every complete line of a file.
-    pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<String>> {
+    /// Reads all complete lines of a file.
+    pub(crate) fn read(path: &Path) -> Result<Vec<String>> {
         let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
         let mut reader = BufReader::new(file);
         let mut all = Vec::new();
@@ -108,53 +104,48 @@ impl Lines {
     }
 }
 
-/// A log on disk and in memory.
+/// A log that is being written. It keeps all attempts in memory too.
 pub(crate) struct Journal {
-    pub(crate) identity: Identity,
+    pub(crate) identity: WriterIdentity,
     pub(crate) path: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<JournalState>,
 }
 
-struct State {
-    lines: Lines,
-    attempts: Vec<Attempt>,
+struct JournalState {
+    lines: JsonLinesFile,
+    attempts: Vec<LoggedAttempt>,
     ended: Option<u64>,
 }
 
 impl Journal {
-    /// Begins a new log in this directory.
-    pub(crate) fn create(
-        directory: &Path,
-        durability: Durability,
-        identity: Identity,
-    ) -> anyhow::Result<Self> {
+    pub(crate) fn create(directory: &Path, durability: SyncPolicy, identity: WriterIdentity) -> Result<Self> {
         let path = directory.join(format!("{}.jsonl", identity.writer));
-        let head = Head { identity: identity.clone(), clock: clock::anchor().clone() };
-        let lines = Lines::create(path.clone(), durability, &head)?;
-        Ok(Self { identity, path, state: Mutex::new(State { lines, attempts: Vec::new(), ended: None }) })
+        let head = JournalHeader { identity: identity.clone(), clock: clock::anchor().clone() };
+        let lines = JsonLinesFile::create(path.clone(), durability, &head)?;
+        let state = JournalState { lines, attempts: Vec::new(), ended: None };
+        Ok(Self { identity, path, state: Mutex::new(state) })
     }
 
-    /// Reads a finished log.
-    pub(crate) fn read(path: &Path) -> anyhow::Result<Log> {
+    pub(crate) fn read(path: &Path) -> Result<WriterLog> {
         let mut logs =
-            Self::parse(&Lines::read(path)?).with_context(|| format!("read {}", path.display()))?;
+            Self::parse(&JsonLinesFile::read(path)?).with_context(|| format!("read {}", path.display()))?;
         let log = logs.pop().with_context(|| format!("{} is empty", path.display()))?;
         anyhow::ensure!(logs.is_empty(), "{} holds several logs", path.display());
         Ok(log)
     }
 
     /// Parses concatenated logs, each of which starts with its header line.
-    pub(crate) fn parse(lines: &[impl AsRef<str>]) -> anyhow::Result<Vec<Log>> {
-        let mut logs: Vec<Log> = Vec::new();
+    pub(crate) fn parse(lines: &[impl AsRef<str>]) -> Result<Vec<WriterLog>> {
+        let mut logs: Vec<WriterLog> = Vec::new();
         for (index, line) in lines.iter().enumerate() {
             let line = line.as_ref();
             let attempt = match serde_json::from_str(line) {
                 Ok(attempt) => attempt,
                 Err(error) => {
-                    let Ok(Head { identity, clock }) = serde_json::from_str(line) else {
+                    let Ok(JournalHeader { identity, clock }) = serde_json::from_str(line) else {
                         return Err(error).with_context(|| format!("line {}", index + 1));
                     };
-                    logs.push(Log { identity, anchor: clock, attempts: Vec::new() });
+                    logs.push(WriterLog { identity, anchor: clock, attempts: Vec::new() });
                     continue;
                 }
             };
@@ -165,7 +156,7 @@ impl Journal {
     }
 
     /// Appends an attempt. The kernel has the line when this returns.
-    pub(crate) fn add(&self, attempt: Attempt) -> anyhow::Result<()> {
+    pub(crate) fn add(&self, attempt: LoggedAttempt) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.lines.add(&attempt)?;
         state.attempts.push(attempt);
@@ -173,7 +164,7 @@ impl Journal {
     }
 
     /// Marks the log as finished.
-    pub(crate) fn finish(&self) -> anyhow::Result<()> {
+    pub(crate) fn finish(&self) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.ended.get_or_insert(clock::now());
         state.lines.sync()
@@ -184,20 +175,19 @@ impl Journal {
         self.state.lock().ok().and_then(|state| state.ended)
     }
 
-    /// Calls `at` with all attempts so far, without copying them. This blocks the writer.
-    pub(crate) fn look<T>(&self, at: impl FnOnce(&[Attempt]) -> T) -> T {
+    /// Calls `read` with all attempts so far, without copying them. The writer is blocked meanwhile.
+    pub(crate) fn with_attempts<T>(&self, read: impl FnOnce(&[LoggedAttempt]) -> T) -> T {
         match self.state.lock() {
-            Ok(state) => at(&state.attempts),
-            Err(_) => at(&[]),
+            Ok(state) => read(&state.attempts),
+            Err(_) => read(&[]),
         }
     }
 
-    /// A copy of the log so far.
-    pub(crate) fn log(&self) -> Log {
-        Log {
+    pub(crate) fn log(&self) -> WriterLog {
+        WriterLog {
             identity: self.identity.clone(),
             anchor: clock::anchor().clone(),
-            attempts: self.look(<[Attempt]>::to_vec),
+            attempts: self.with_attempts(<[LoggedAttempt]>::to_vec),
         }
     }
 }
@@ -205,25 +195,19 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attempt::{Mode, Workload};
+    use crate::attempt::{ConnectionMode, Workload};
     use crate::outcome::Failure;
+    use crate::verdict::examples::log;
 
-    fn identity() -> Identity {
-        Identity {
-            writer: "fresh_1".to_owned(),
-            mode: Mode::Fresh,
-            host: "h".to_owned(),
-            table: "t".to_owned(),
-            workload: Workload::Transfers,
-            size: 8,
-        }
+    fn identity() -> WriterIdentity {
+        WriterIdentity { mode: ConnectionMode::Fresh, workload: Workload::Transfers, ..log([]).identity }
     }
 
     #[test]
-    fn reads_back_what_was_added_with_both_times_and_where_they_begin() {
+    fn a_log_is_read_back_with_its_attempts_and_its_clock_anchor() {
         let directory = tempfile::tempdir().unwrap();
-        let journal = Journal::create(directory.path(), Durability::Each, identity()).unwrap();
-        let attempt = Attempt::ended_now(1, clock::now(), Err(Failure::TimedOut));
+        let journal = Journal::create(directory.path(), SyncPolicy::Each, identity()).unwrap();
+        let attempt = LoggedAttempt::ended_now(1, clock::now(), Err(Failure::TimedOut));
         assert!(attempt.wall > 0 && attempt.ended >= attempt.began);
         journal.add(attempt.clone()).unwrap();
         journal.finish().unwrap();
@@ -236,9 +220,9 @@ mod tests {
     fn a_line_that_was_being_written_is_left_out() {
         let directory = tempfile::tempdir().unwrap();
         let journal =
-            Journal::create(directory.path(), Durability::Every(Duration::from_secs(1)), identity()).unwrap();
+            Journal::create(directory.path(), SyncPolicy::Every(Duration::from_secs(1)), identity()).unwrap();
         for n in 1..=2 {
-            journal.add(Attempt::ended_now(n, 0, Err(Failure::TimedOut))).unwrap();
+            journal.add(LoggedAttempt::ended_now(n, 0, Err(Failure::TimedOut))).unwrap();
         }
         let text = std::fs::read_to_string(&journal.path).unwrap();
         std::fs::write(&journal.path, &text[..text.len() - 5]).unwrap();
@@ -246,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_that_follow_each_other_are_told_apart() {
+    fn concatenated_logs_are_split() {
         let head = |writer: &str| {
             format!("{{\"writer\":\"{writer}\",\"mode\":\"kept\",\"host\":\"h\",\"table\":\"t\"}}")
         };
@@ -260,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_before_is_still_read() {
+    fn a_log_in_the_old_format_is_still_read() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("old.jsonl");
         let text = "{\"writer\":\"w\",\"mode\":\"kept\",\"host\":\"h\",\"table\":\"t\"}\n\

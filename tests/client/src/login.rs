@@ -1,16 +1,18 @@
-//! Makes logins cheap, for a client on the same machine as the database that it measures.
+//! Makes logins cheap for a client that shares a machine with the database that it measures.
 //!
-//! With SCRAM a login costs the client 4096 rounds of a hash, which is ten milliseconds on a small machine.
-//! Applications do that on their own machines; here it would take processor time from the database, most of all when
-//! all clients connect again. So the same password is stored with one round. Only for databases that are thrown away.
+//! A SCRAM login costs the client 4096 rounds of hashing, or ten milliseconds on a small machine. Real
+//! applications spend that time on their own machines. Here it would take CPU time from the database,
+//! especially when all clients reconnect at once. So the same password is stored again with one round, which
+//! is acceptable only for a disposable database.
 
-use anyhow::Context;
+use anyhow::{Context, Result};
+use base64::Engine as _;
 use ring::{digest, hmac};
 
 use crate::session::Connector;
 
 /// Stores the password of the connector's user again, with one round of hashing.
-pub(crate) async fn make_cheap(connector: &Connector) -> anyhow::Result<()> {
+pub(crate) async fn make_cheap(connector: &Connector) -> Result<()> {
     let password = connector.target.password().context("the URI holds no password")?;
     let mut salt = [0; 16];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut salt)
@@ -20,9 +22,9 @@ pub(crate) async fn make_cheap(connector: &Connector) -> anyhow::Result<()> {
     stored.map_err(|failure| anyhow::anyhow!("store the password again: {failure:?}"))
 }
 
-/// The SCRAM verifier (RFC 5803) with one round. The password is not normalised, because ours are alphanumeric.
+/// Computes the SCRAM verifier (RFC 5803) with one round. The password is not normalized, because our
+/// passwords are alphanumeric.
 fn verifier(password: &[u8], salt: &[u8]) -> String {
-    use base64::Engine as _;
     let mac = |key: &[u8], data: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data);
     let salted = mac(password, &[salt, &1_u32.to_be_bytes()].concat());
     let stored = digest::digest(&digest::SHA256, mac(salted.as_ref(), b"Client Key").as_ref());
@@ -37,7 +39,6 @@ mod tests {
 
     #[test]
     fn a_verifier_is_what_postgresql_17_stores_after_set_scram_iterations_1() {
-        use base64::Engine as _;
         let salt = "VIrQ+paRIcgO52x1D+vmKg==";
         let stored =
             "7CMoPSRKbfV2pv73XN5rQRwQfgnmE75Dci0cE98Nuzg=:Hlt/8RVABzkwkn7NXXsfxgeiJ3YccM5FkELux+we+Ts=";

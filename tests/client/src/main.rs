@@ -1,8 +1,9 @@
-//! Writes rows and keeps a log of what was acknowledged. All tests that cause faults judge by it.
+//! The test client. It writes rows and logs which writes were acknowledged, so that every fault test can
+//! check the database against that log.
 //!
-//! The client decides whether an attempt is ok, an error or unknown, and what a database must contain afterwards: every
-//! ok exactly once, no error, and unknown rows or not. It must never count an unknown outcome as ok or as error
-//! (`outcome::tests`, `real`), nor lose an outcome (`journal` flushes each line).
+//! Each attempt has one of three outcomes. An ok write must be in the database exactly once, an error must be
+//! absent, and an unknown one may be either. The client must never count an unknown outcome as ok or as error
+//! (tested in `outcome` and `real`), and must never lose an outcome (`journal` writes each line at once).
 
 mod arguments;
 mod attempt;
@@ -27,7 +28,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
-    let command = arguments::Command::parse();
+    let command = arguments::ClientCommand::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let ended = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(command.run()));
     ended.unwrap_or_else(|error| {

@@ -1,8 +1,9 @@
-//! Observes one member at regular intervals over one session: does its port accept connections, which role does it
-//! report, and on which timeline?
+//! Polls one member over a kept session, and logs whether its port accepts connections, which role it
+//! reports, and its timeline.
 //!
-//! Each observation has a time limit and does not wait for another one. When a member does not answer, the next
-//! observation uses a new connection, since only the session may be stuck.
+//! Each poll has a timeout, and each member has its own observer, so a hanging member does not delay the
+//! polls of the other members. After a failed poll, the next one opens a new connection, because only the
+//! session may be stuck.
 
 pub(crate) mod observation;
 
@@ -14,12 +15,14 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::attempt::column;
 use crate::clock;
 use crate::outcome::Failure;
-use crate::session::{Connector, Session};
-use observation::{Listener, Look, Observations, Role, Run};
+use crate::session::{ClientSession, Connector};
+use observation::{MemberSample, Observations, ObservedRole, PortState, SampleRun};
 
-/// A standby's timeline is that of its last restart point or beyond.
+/// A standby reports the timeline of its last restart point or of its minimum recovery point, whichever is
+/// later.
 const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), recovery, \
      CASE WHEN recovery THEN (SELECT greatest(c.timeline_id, r.min_recovery_end_timeline) \
        FROM pg_catalog.pg_control_checkpoint() AS c, pg_catalog.pg_control_recovery() AS r) \
@@ -27,19 +30,18 @@ const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_cat
        ::pg_catalog.bit(32)::int4 END \
      FROM (SELECT pg_catalog.pg_is_in_recovery() AS recovery OFFSET 0) AS s";
 /// The fallback query for a server that does not report its timeline.
-const PLAIN: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), \
+const SQL_WITHOUT_TIMELINE: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), \
      pg_catalog.pg_is_in_recovery(), NULL::int4";
 
-/// An observer of one member.
-pub(crate) struct Observer {
-    /// Connects to the member; its timeouts limit each observation.
+pub(crate) struct MemberObserver {
+    /// Connects to the member. Its timeouts limit each poll.
     pub(crate) connector: Connector,
     pub(crate) log: Arc<Observations>,
     /// The interval between observations.
     pub(crate) every: Duration,
 }
 
-impl Observer {
+impl MemberObserver {
     /// Observes until `stop` is true. Fails only if the log cannot be written.
     pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut kept = None;
@@ -47,82 +49,74 @@ impl Observer {
         while !*stop.borrow() {
             let start = Instant::now();
             let began = clock::now();
-            let seen = self.look(&mut kept, &mut sql).await;
-            self.log.add(Run::ended_now(began, seen))?;
+            let seen = self.poll(&mut kept, &mut sql).await;
+            self.log.add(SampleRun::ended_now(began, seen))?;
             sleep_until(start + self.every).await;
         }
         self.log.finish()
     }
 
-    async fn look(&self, kept: &mut Option<Session>, sql: &mut &'static str) -> Look {
-        let session = match kept.take() {
-            Some(session) if !session.is_closed() => session,
-            _ => match self.connector.open().await {
-                Ok(session) => session,
-                Err(error) => return self.closed(&error).await,
-            },
+    async fn poll(&self, kept: &mut Option<ClientSession>, sql: &mut &'static str) -> MemberSample {
+        let session = match self.connector.reuse_or_open(kept.take()).await {
+            Ok(session) => session,
+            Err(error) => return self.classify_connect_error(error).await,
         };
         match session.run(sql, &[]).await {
             Ok(rows) => {
                 *kept = Some(session);
-                rows.first().map_or_else(|| silent(Listener::Up), answered)
+                rows.first().map_or_else(|| without_role(PortState::Up), parse_row)
             }
-            // Either a promotion happened in the middle of the statement, or the server cannot report a timeline.
+            // Either a promotion happened in the middle of the statement, or the server cannot report a
+            // timeline.
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {
-                    *sql = PLAIN;
+                    *sql = SQL_WITHOUT_TIMELINE;
                 }
-                Look { code, ..silent(Listener::Up) }
+                MemberSample { code, ..without_role(PortState::Up) }
             }
-            Err(_) => silent(self.knock().await),
+            Err(_) => without_role(self.probe_port().await),
         }
     }
 
-    /// Classifies a failure to connect.
-    async fn closed(&self, error: &anyhow::Error) -> Look {
-        let answer = error
-            .chain()
-            .find_map(|cause| cause.downcast_ref::<tokio_postgres::Error>())
-            .and_then(tokio_postgres::Error::code);
-        match answer {
-            Some(code) => Look { code: Some(code.code().to_owned()), ..silent(Listener::Up) },
-            None => silent(self.knock().await),
+    async fn classify_connect_error(&self, error: anyhow::Error) -> MemberSample {
+        match Failure::NotSent(error).code() {
+            Some(code) => MemberSample { code: Some(code), ..without_role(PortState::Up) },
+            None => without_role(self.probe_port().await),
         }
     }
 
-    async fn knock(&self) -> Listener {
-        let knock =
+    async fn probe_port(&self) -> PortState {
+        let probe_port =
             async { Ok::<_, anyhow::Error>(TcpStream::connect(self.connector.address().await?).await) };
-        match timeout(self.connector.bounds.connect, knock).await {
-            Err(_) => Listener::Timeout,
-            Ok(Err(_)) => Listener::Unknown,
-            Ok(Ok(Ok(_))) => Listener::Up,
+        match timeout(self.connector.timeouts.connect, probe_port).await {
+            Err(_) => PortState::Timeout,
+            Ok(Err(_)) => PortState::Unknown,
+            Ok(Ok(Ok(_))) => PortState::Up,
             Ok(Ok(Err(error))) => match error.kind() {
-                ErrorKind::ConnectionRefused => Listener::Refused,
-                ErrorKind::TimedOut => Listener::Timeout,
-                _ => Listener::Unknown,
+                ErrorKind::ConnectionRefused => PortState::Refused,
+                ErrorKind::TimedOut => PortState::Timeout,
+                _ => PortState::Unknown,
             },
         }
     }
 }
 
-fn silent(listener: Listener) -> Look {
-    Look { listener, role: Role::Unknown, server: None, port: None, timeline: None, code: None }
+fn without_role(listener: PortState) -> MemberSample {
+    MemberSample { listener, ..MemberSample::default() }
 }
 
-fn answered(row: &tokio_postgres::Row) -> Look {
-    let number = |index| row.try_get::<_, Option<i32>>(index).ok().flatten();
-    Look {
-        listener: Listener::Up,
+fn parse_row(row: &tokio_postgres::Row) -> MemberSample {
+    MemberSample {
+        listener: PortState::Up,
         role: match row.try_get(2) {
-            Ok(true) => Role::Standby,
-            Ok(false) => Role::Primary,
-            Err(_) => Role::Unknown,
+            Ok(true) => ObservedRole::Standby,
+            Ok(false) => ObservedRole::Primary,
+            Err(_) => ObservedRole::Unknown,
         },
-        server: row.try_get::<_, Option<&str>>(0).ok().flatten().and_then(|text| text.parse().ok()),
-        port: number(1).and_then(|port| u16::try_from(port).ok()),
-        timeline: number(3).map(i32::cast_unsigned),
+        server: column::<&str>(row, 0).and_then(|text| text.parse().ok()),
+        port: column::<i32>(row, 1).and_then(|port| u16::try_from(port).ok()),
+        timeline: column(row, 3).map(i32::cast_unsigned),
         code: None,
     }
 }

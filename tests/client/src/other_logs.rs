@@ -1,34 +1,35 @@
-//! Fetches the logs of other clients, and reads those that this client left before a restart. Two members that
-//! acknowledged at once, each to another client, show only when all logs are judged together.
+//! Fetches the logs of other clients, and reads the logs that this client left before a restart. If two
+//! members acknowledge writes at once, each to a different client, only a check of all logs together detects
+//! it.
 //!
 //! A truncated response is an error, so that a partial log is never mistaken for a complete one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::arguments::check::logs_in;
-use crate::journal::{Journal, Lines, Log};
+use crate::journal::{Journal, JsonLinesFile, WriterLog};
 use crate::observer::observation::Observations;
 
 /// Timeout for fetching all logs of one client.
-const FETCH: Duration = Duration::from_secs(30);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Every log of the client that answers at this `address:port`, without those of its observers.
-pub(crate) async fn fetch(address: &str) -> anyhow::Result<Vec<Log>> {
-    let fetched = timeout(FETCH, get(address, "/log?workload=any")).await;
-    let text = fetched.with_context(|| format!("no logs from {address} within {FETCH:?}"))?;
+/// Fetches the logs of all writers and readers of the client at this `address:port`.
+pub(crate) async fn fetch(address: &str) -> Result<Vec<WriterLog>> {
+    let fetched = timeout(FETCH_TIMEOUT, get(address, "/log?workload=any")).await;
+    let text = fetched.with_context(|| format!("no logs from {address} within {FETCH_TIMEOUT:?}"))?;
     let text = text.with_context(|| format!("fetch the logs of {address}"))?;
     let lines: Vec<&str> = text.lines().collect();
     Journal::parse(&lines).with_context(|| format!("read the logs of {address}"))
 }
 
 /// Reads the logs from before a restart of this client: all other journals in the directory of `journals`.
-pub(crate) fn earlier(journals: &[Arc<Journal>]) -> anyhow::Result<Vec<Log>> {
+pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let Some(directory) = journals.first().and_then(|journal| journal.path.parent()) else {
         return Ok(Vec::new());
     };
@@ -36,14 +37,14 @@ pub(crate) fn earlier(journals: &[Arc<Journal>]) -> anyhow::Result<Vec<Log>> {
     for path in logs_in(directory)? {
         let own = journals.iter().any(|journal| journal.path == path);
         // Skip an empty log: a writer makes no attempt before it has written the header.
-        if !own && Lines::read(&path)?.first().is_some_and(|head| !Observations::is_one(head)) {
+        if !own && JsonLinesFile::read(&path)?.first().is_some_and(|head| !Observations::is_header(head)) {
             logs.push(Journal::read(&path)?);
         }
     }
     Ok(logs)
 }
 
-async fn get(address: &str, page: &str) -> anyhow::Result<String> {
+async fn get(address: &str, page: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET {page} HTTP/1.0\r\n\r\n").as_bytes()).await?;
     let mut answer = String::new();
@@ -51,7 +52,7 @@ async fn get(address: &str, page: &str) -> anyhow::Result<String> {
     body(&answer).map(str::to_owned)
 }
 
-fn body(answer: &str) -> anyhow::Result<&str> {
+fn body(answer: &str) -> Result<&str> {
     let (head, body) = answer.split_once("\r\n\r\n").context("an answer without an end of its head")?;
     let mut lines = head.lines();
     let status = lines.next().unwrap_or_default();
@@ -64,33 +65,32 @@ fn body(answer: &str) -> anyhow::Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attempt::Identity;
+    use crate::attempt::WriterIdentity;
     use crate::control::Control;
-    use crate::journal::Durability;
-    use crate::session::target::Target;
-    use crate::session::{Bounds, Connector};
+    use crate::journal::SyncPolicy;
+    use crate::session::Connector;
     use crate::verdict::examples::{acknowledged, log};
 
     #[tokio::test]
-    async fn the_logs_of_another_client_and_of_a_former_life_are_found() {
+    async fn the_logs_of_another_client_and_from_before_a_restart_are_found() {
         let directory = tempfile::tempdir().unwrap();
         let identity = log([]).identity;
-        let journal = Journal::create(directory.path(), Durability::Kernel, identity.clone()).unwrap();
-        let former = Identity { writer: "former".to_owned(), ..identity.clone() };
-        Journal::create(directory.path(), Durability::Kernel, former.clone()).unwrap();
+        let journal = Journal::create(directory.path(), SyncPolicy::Kernel, identity.clone()).unwrap();
+        let former = WriterIdentity { writer: "former".to_owned(), ..identity.clone() };
+        Journal::create(directory.path(), SyncPolicy::Kernel, former.clone()).unwrap();
         let attempts = [acknowledged(1, 5, 1, 2), acknowledged(2, 9, 1, 2)];
         for attempt in &attempts {
             journal.add(attempt.clone()).unwrap();
         }
-        let bounds = Bounds { connect: Duration::from_secs(1), statement: Duration::from_secs(1) };
-        let target = Target::parse("postgresql://a:b@localhost/c?sslmode=disable").unwrap();
+        let connector =
+            Connector::for_test("postgresql://a:b@localhost/c?sslmode=disable", Duration::from_secs(1));
         let journals = vec![Arc::new(journal)];
         let left = earlier(&journals).unwrap();
         assert_eq!(left.iter().map(|log| &log.identity).collect::<Vec<_>>(), [&former]);
         let control = Control {
             journals,
             observers: vec![],
-            connector: Arc::new(Connector::new(target, None, bounds).unwrap()),
+            connector: Arc::new(connector),
             stop: tokio::sync::watch::channel(false).0,
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_answer_is_one() {
+    fn a_truncated_or_failed_response_is_an_error() {
         let answer = |length: usize| format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\nlines\n");
         assert_eq!(body(&answer(6)).unwrap(), "lines\n");
         assert!(body(&answer(7)).is_err(), "cut off");

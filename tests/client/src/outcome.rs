@@ -1,16 +1,17 @@
-//! The outcome of an attempt, as far as the client can know it.
+//! Decides the outcome of a failed attempt: *error* if the write provably did not commit, otherwise
+//! *unknown*.
 //!
-//! Decides between *error* (the server said no before it committed) and *unknown* (the statement was sent and nothing
-//! proves that it was not committed). The rules: an answer of severity ERROR to an autocommitted statement proves that
-//! it was rolled back; FATAL and PANIC end the session and may come after the local commit (P4); a lost connection and
-//! a time-out prove nothing; a WARNING beside a success may be a cancelled wait (P2).
+//! - A response of severity ERROR to an autocommitted statement proves that it was rolled back.
+//! - FATAL and PANIC end the session, and may come after the local commit (P4).
+//! - A lost connection or a timeout proves nothing.
+//! - A success with a WARNING may mean that the wait for a standby was canceled (P2).
 
 use serde::{Deserialize, Serialize};
 use tokio_postgres::error::Severity;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Outcome {
+pub(crate) enum AttemptOutcome {
     /// Acknowledged: the write must be in the database exactly once.
     Ok,
     /// Refused: the write must not be in the database.
@@ -22,15 +23,16 @@ pub(crate) enum Outcome {
 /// Why an attempt was not acknowledged.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The statement was never sent: there was no session.
+    /// The statement was never sent, because there was no session.
     NotSent(anyhow::Error),
     /// The client's timeout expired.
     TimedOut,
     /// The server returned an error, or the connection was lost.
     Answered(tokio_postgres::Error),
-    /// Success with a warning. Messages may be translated, so any warning counts as a cancelled standby wait (P2).
+    /// Success with a warning. Messages may be translated, so any warning counts as a canceled wait for a
+    /// standby (P2).
     Warned {
-        /// Its SQLSTATE.
+        /// The warning's SQLSTATE.
         code: String,
         text: String,
     },
@@ -40,13 +42,13 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// The outcome that this failure proves.
-    pub(crate) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> AttemptOutcome {
         match self {
-            Self::NotSent(_) | Self::NotCommitted(_) => Outcome::Error,
-            Self::TimedOut | Self::Warned { .. } => Outcome::Unknown,
+            Self::NotSent(_) | Self::NotCommitted(_) => AttemptOutcome::Error,
+            Self::TimedOut | Self::Warned { .. } => AttemptOutcome::Unknown,
             Self::Answered(error) => match error.as_db_error() {
-                Some(db) => by_answer(db.parsed_severity(), db.code().code()),
-                None => Outcome::Unknown,
+                Some(db) => outcome_of_error(db.parsed_severity(), db.code().code()),
+                None => AttemptOutcome::Unknown,
             },
         }
     }
@@ -65,7 +67,6 @@ impl Failure {
         }
     }
 
-    /// The failure in words.
     pub(crate) fn text(&self) -> String {
         match self {
             Self::NotSent(error) => format!("{error:#}"),
@@ -74,22 +75,22 @@ impl Failure {
             Self::NotCommitted(failure) => format!("before COMMIT: {}", failure.text()),
             Self::Answered(error) => match error.as_db_error() {
                 Some(db) => format!("{}: {}", db.severity(), db.message()),
-                None => format!("{:#}", anyhow::Error::msg(error.to_string())),
+                None => error.to_string(),
             },
         }
     }
 }
 
-/// What an error message of the server proves about the autocommitted statement that it answers.
+/// Returns the outcome that a server's error proves for an autocommitted statement.
 ///
-/// Classes that stay unknown even with severity ERROR: 08 (connection), 57P (shutdown), 40003 (completion unknown),
-/// XX (internal: nothing is proved).
-fn by_answer(severity: Option<Severity>, code: &str) -> Outcome {
+/// Some SQLSTATEs leave it unknown even with severity ERROR: 08 (connection), 57P (shutdown), 40003
+/// (completion unknown), and XX (internal error).
+fn outcome_of_error(severity: Option<Severity>, code: &str) -> AttemptOutcome {
     let doubtful =
         code.starts_with("08") || code.starts_with("57P") || code.starts_with("XX") || code == "40003";
     match severity {
-        Some(Severity::Error) if !doubtful => Outcome::Error,
-        _ => Outcome::Unknown,
+        Some(Severity::Error) if !doubtful => AttemptOutcome::Error,
+        _ => AttemptOutcome::Unknown,
     }
 }
 
@@ -99,8 +100,8 @@ mod tests {
 
     #[test]
     fn only_a_plain_error_proves_that_nothing_was_committed() {
-        assert_eq!(by_answer(Some(Severity::Error), "25006"), Outcome::Error);
-        assert_eq!(by_answer(Some(Severity::Error), "40001"), Outcome::Error);
+        assert_eq!(outcome_of_error(Some(Severity::Error), "25006"), AttemptOutcome::Error);
+        assert_eq!(outcome_of_error(Some(Severity::Error), "40001"), AttemptOutcome::Error);
         for (severity, code) in [
             (Some(Severity::Fatal), "57P01"),
             (Some(Severity::Panic), "XX000"),
@@ -110,17 +111,17 @@ mod tests {
             (Some(Severity::Warning), "01000"),
             (None, "25006"),
         ] {
-            assert_eq!(by_answer(severity, code), Outcome::Unknown, "{severity:?} {code}");
+            assert_eq!(outcome_of_error(severity, code), AttemptOutcome::Unknown, "{severity:?} {code}");
         }
     }
 
     #[test]
     fn silence_and_warnings_are_unknown() {
-        assert_eq!(Failure::TimedOut.outcome(), Outcome::Unknown);
+        assert_eq!(Failure::TimedOut.outcome(), AttemptOutcome::Unknown);
         let warned = Failure::Warned { code: "01000".to_owned(), text: "canceling wait".to_owned() };
-        assert_eq!((warned.outcome(), warned.code().as_deref()), (Outcome::Unknown, Some("01000")));
-        assert_eq!(Failure::NotSent(anyhow::anyhow!("refused")).outcome(), Outcome::Error);
+        assert_eq!((warned.outcome(), warned.code().as_deref()), (AttemptOutcome::Unknown, Some("01000")));
+        assert_eq!(Failure::NotSent(anyhow::anyhow!("refused")).outcome(), AttemptOutcome::Error);
         let lost_before_commit = Failure::NotCommitted(Box::new(Failure::TimedOut));
-        assert_eq!(lost_before_commit.outcome(), Outcome::Error, "nothing was asked to be committed");
+        assert_eq!(lost_before_commit.outcome(), AttemptOutcome::Error, "nothing was asked to be committed");
     }
 }

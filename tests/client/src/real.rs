@@ -1,8 +1,8 @@
-//! Tests the judge on real servers, which each test starts: it must find nothing wrong after a clean run, and every
-//! kind of damage.
+//! Tests the client on real servers, which each test starts. The check must find nothing after a clean run,
+//! and must find every kind of damage.
 //!
-//! Uses the servers that the environment names, else the newest one that is installed. Without a server the tests check
-//! nothing.
+//! Uses the servers that `MATRIARCH_POSTGRES` names, or else the newest installed version. Without a server,
+//! the tests pass without checking anything.
 
 mod server;
 
@@ -17,25 +17,25 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::arguments::Command;
-use server::{BOUND, Server, programs};
+use crate::arguments::ClientCommand;
+use server::{HANG_TIMEOUT, ThrowawayServer, programs};
 
 /// A running client, and the port of its HTTP endpoints.
-struct Running {
+struct RunningClient {
     task: JoinHandle<anyhow::Result<ExitCode>>,
     port: u16,
 }
 
-impl Running {
-    /// Starts a client with the additional arguments `more`.
-    fn start(logs: &Path, server: &Server, more: &str) -> Self {
+impl RunningClient {
+    fn start(logs: &Path, server: &ThrowawayServer, more: &str) -> Self {
         let port = loopback::port().unwrap();
         let line = format!(
-            "matriarch-client write --url {} --log-dir {} --listen 127.0.0.1:{port} {PATIENT} {more}",
+            "matriarch-client write --url {} --log-dir {} --listen 127.0.0.1:{port} {LONG_TIMEOUTS} {more}",
             server.url(),
             logs.display()
         );
-        Self { task: tokio::spawn(Command::try_parse_from(line.split_whitespace()).unwrap().run()), port }
+        let command = ClientCommand::try_parse_from(line.split_whitespace()).unwrap();
+        Self { task: tokio::spawn(command.run()), port }
     }
 
     async fn page(&self, page: &str) -> std::io::Result<Value> {
@@ -61,7 +61,10 @@ impl Running {
             if logs.as_ref().is_ok_and(|logs| logs.as_array().unwrap().iter().all(enough)) {
                 return;
             }
-            assert!(start.elapsed() < BOUND && !self.task.is_finished(), "{wanted} {outcome}: {logs:?}");
+            assert!(
+                start.elapsed() < HANG_TIMEOUT && !self.task.is_finished(),
+                "{wanted} {outcome}: {logs:?}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -76,18 +79,16 @@ impl Running {
 }
 
 /// Runs the `check` command on all logs of a directory.
-async fn check(logs: &Path, server: &Server) -> ExitCode {
+async fn check(logs: &Path, server: &ThrowawayServer) -> ExitCode {
     let line =
         format!("matriarch-client check --url {} --log-dir {} --format text", server.url(), logs.display());
-    Command::try_parse_from(line.split_whitespace()).unwrap().run().await.unwrap()
+    ClientCommand::try_parse_from(line.split_whitespace()).unwrap().run().await.unwrap()
 }
 
 /// Like [`check`], but returns the full report.
-async fn report(logs: &Path, server: &Server) -> Value {
+async fn report(logs: &Path, server: &ThrowawayServer) -> Value {
     use crate::arguments::check::{gather, logs_in};
-    use crate::session::{Bounds, Connector, target::Target};
-    let bounds = Bounds { connect: BOUND, statement: BOUND };
-    let connector = Connector::new(Target::parse(&server.url()).unwrap(), None, bounds).unwrap();
+    let connector = crate::session::Connector::for_test(&server.url(), HANG_TIMEOUT);
     let logs = gather(&logs_in(logs).unwrap(), Duration::ZERO).unwrap();
     serde_json::to_value(logs.judge(&connector).await.unwrap()).unwrap()
 }
@@ -98,27 +99,27 @@ fn writer<'a>(report: &'a Value, prefix: &str) -> &'a Value {
 }
 
 /// Long timeouts, so that a slow machine does not fail the tests.
-const PATIENT: &str = "--connect-timeout 60s --statement-timeout 60s --observe-timeout 60s";
-const EVERYTHING: &str = "--kept 20ms --fresh 100ms --transfers 20ms --appends 20ms --lists 1 --deletes 20ms";
+const LONG_TIMEOUTS: &str = "--connect-timeout 60s --statement-timeout 60s --observe-timeout 60s";
+const ALL_WORKLOADS: &str =
+    "--kept 20ms --fresh 100ms --transfers 20ms --appends 20ms --lists 1 --deletes 20ms";
 
-/// Serialises the tests, whose servers and writers would otherwise slow each other down.
+/// Serializes the tests, whose servers and writers would otherwise slow each other down.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
     let _alone = ALONE.lock().await;
     for programs in programs() {
-        let (server, logs) = (Server::new(&programs).await, tempfile::tempdir().unwrap());
+        let (server, logs) = (ThrowawayServer::new(&programs).await, tempfile::tempdir().unwrap());
         let members = format!("--observe 127.0.0.1:{},127.0.0.1:{}", server.port, loopback::port().unwrap());
         let pinned = format!("--pin 127.0.0.1:{} --sync 100ms", server.port);
-        let client = Running::start(logs.path(), &server, &format!("{EVERYTHING} {pinned} {members}"));
+        let client =
+            RunningClient::start(logs.path(), &server, &format!("{ALL_WORKLOADS} {pinned} {members}"));
         client.until("ok", 15).await;
-        // A second client runs serializable transfers, which compete with the first one's for the same accounts.
-        let serializable = Running::start(
-            logs.path(),
-            &server,
-            "--id b --transfers 10ms --isolation serializable --connections both",
-        );
+        // A second client runs serializable transfers, which compete with the first one's for the same
+        // accounts.
+        let options = "--id b --transfers 10ms --isolation serializable --connections both";
+        let serializable = RunningClient::start(logs.path(), &server, options);
         serializable.until("ok", 10).await;
         serializable.page("stop").await.unwrap();
         serializable.task.abort();
@@ -132,38 +133,29 @@ async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
         assert_eq!(own["unjudged"].as_array().unwrap().len(), 0, "{own}");
         let seen = |at: usize| &own["observed"][at]["runs"][0];
         assert_eq!((seen(0)["role"].as_str(), seen(0)["timeline"].as_u64()), (Some("primary"), Some(1)));
-        assert_eq!(
-            (seen(1)["role"].as_str(), seen(1)["listener"].as_str()),
-            (Some("unknown"), Some("refused"))
-        );
+        assert_eq!(seen(1)["role"], "unknown");
+        assert_eq!(seen(1)["listener"], "refused");
         assert_eq!(check(logs.path(), &server).await, ExitCode::SUCCESS);
 
         // Damage the data in each way that the check must detect.
+        let resurrect = "INSERT INTO t_deletes SELECT writer, 3 FROM t_deletes GROUP BY writer";
+        let reverse = "UPDATE t_appends SET position = 1000 - position WHERE position BETWEEN 4 AND 9";
         for (broken, count, sql) in [
             ("kept_", "lost", "DELETE FROM t WHERE n = 7"),
             ("kept_", "duplicated", "INSERT INTO t SELECT * FROM t WHERE n = 8"),
             ("kept_", "phantom", "INSERT INTO t SELECT writer, 1000000 FROM t GROUP BY writer"),
-            (
-                "deletes_",
-                "resurrected",
-                "INSERT INTO t_deletes SELECT writer, 3 FROM t_deletes GROUP BY writer",
-            ),
+            ("deletes_", "resurrected", resurrect),
             ("transfers_", "lost", "DELETE FROM t_transfers WHERE n = 7"),
             ("transfers_", "unbalanced", "UPDATE t_accounts SET balance = balance + 1 WHERE id = 0"),
             ("appends_", "holes", "DELETE FROM t_appends WHERE position = 2"),
             ("appends_", "moved", "UPDATE t_appends SET position = -position WHERE position = 3"),
-            (
-                "appends_",
-                "reordered",
-                "UPDATE t_appends SET position = 1000 - position WHERE position BETWEEN 4 AND 9",
-            ),
+            ("appends_", "reordered", reverse),
         ] {
             server.app(sql).await;
             let found = report(logs.path(), &server).await;
             assert!(writer(&found, broken)[count].as_u64().unwrap() > 0, "{broken} {count}: {found}");
         }
         assert_eq!(check(logs.path(), &server).await, ExitCode::FAILURE);
-        drop(server);
     }
 }
 
@@ -171,9 +163,9 @@ async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
 async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
     let _alone = ALONE.lock().await;
     for programs in programs() {
-        let (server, logs) = (Server::new(&programs).await, tempfile::tempdir().unwrap());
+        let (server, logs) = (ThrowawayServer::new(&programs).await, tempfile::tempdir().unwrap());
         let workloads = "--kept 20ms --transfers 20ms --appends 20ms --deletes 20ms";
-        let client = Running::start(logs.path(), &server, workloads);
+        let client = RunningClient::start(logs.path(), &server, workloads);
         client.until("ok", 5).await;
         server.sql("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await;
         server.sql("SELECT pg_reload_conf()").await;
@@ -183,7 +175,7 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
             server
                 .sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
                 .await;
-            assert!(start.elapsed() < BOUND, "{:?}", client.page("summary").await);
+            assert!(start.elapsed() < HANG_TIMEOUT, "{:?}", client.page("summary").await);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         server.sql("ALTER SYSTEM RESET synchronous_standby_names").await;
@@ -204,21 +196,22 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
 async fn a_superseded_primary_that_goes_on_is_seen_and_what_it_acknowledged_is_lost() {
     let _alone = ALONE.lock().await;
     for programs in programs() {
-        let (old, logs) = (Server::new(&programs).await, tempfile::tempdir().unwrap());
-        let client = Running::start(logs.path(), &old, "--kept 20ms --fresh 100ms");
+        let (old, logs) = (ThrowawayServer::new(&programs).await, tempfile::tempdir().unwrap());
+        let client = RunningClient::start(logs.path(), &old, "--kept 20ms --fresh 100ms");
         client.until("ok", 5).await;
         let new = old.standby().await;
         let pin = format!("--id b --pin-every 20ms --pin 127.0.0.1:{}", old.port);
         let observe = format!("--observe 127.0.0.1:{},127.0.0.1:{}", old.port, new.port);
-        let pinned = Running::start(logs.path(), &old, &format!("{pin} {observe}"));
+        let pinned = RunningClient::start(logs.path(), &old, &format!("{pin} {observe}"));
         pinned.until("ok", 10).await;
         client.page("stop").await.unwrap();
         client.task.abort();
 
-        // A failover without a fence.
+        // Promote the standby without fencing the old primary.
         new.sql("SELECT pg_promote()").await;
         new.until("SELECT pg_is_in_recovery()", "f").await;
-        let after = Running::start(logs.path(), &new, "--id c --kept 20ms --fresh 100ms --appends 20ms");
+        let after =
+            RunningClient::start(logs.path(), &new, "--id c --kept 20ms --fresh 100ms --appends 20ms");
         after.until("ok", 10).await;
         let so_far = pinned.page("summary").await.unwrap()[0]["ok"].as_u64().unwrap();
         pinned.until("ok", so_far + 10).await;

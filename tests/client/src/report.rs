@@ -10,18 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::attempt::{Mode, Workload};
+use crate::attempt::{ConnectionMode, Workload};
 use crate::clock::Anchor;
-use crate::journal::Log;
-use crate::observer::observation::Observed;
-use crate::outcome::Outcome;
+use crate::journal::WriterLog;
+use crate::observer::observation::ObservedHost;
 use crate::session::Connector;
 use crate::verdict::members::{self, Members};
 use crate::verdict::observed::{self, Primaries};
 use crate::verdict::{self, Verdict};
-use summary::{Gap, Summary, summarise};
+use summary::{Gap, Summary, summarize};
 
-/// A summary and a verdict; a reader's verdict is empty.
+/// The results for one log. A reader's verdict is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Judgement {
     /// Statistics from the log alone.
@@ -33,41 +32,44 @@ pub(crate) struct Judgement {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct CheckReport {
     /// Whether every guarantee held.
     pub(crate) clean: bool,
     /// A description of each violation.
     pub(crate) violations: Vec<String>,
     /// A description of everything that could not be checked.
     pub(crate) unjudged: Vec<String>,
-    /// By log.
+    /// One entry per log, including those of readers.
     pub(crate) writers: Vec<Judgement>,
-    /// The longest time that any writer went without an acknowledgement, by kind of writer. The key is the connection
-    /// mode (`kept`), preceded by the workload unless that is single rows (`transfers kept`).
+    /// The longest time that any writer went without an acknowledgment, by kind of writer. The key is the
+    /// connection mode (`kept`), preceded by the workload unless that is single rows (`transfers kept`).
     pub(crate) longest_gaps: BTreeMap<String, Gap>,
-    /// Failures of writers by SQLSTATE; `-` counts those without one.
+    /// The writers' failures by SQLSTATE. The key `-` counts failures without one.
     pub(crate) sqlstates: BTreeMap<String, u64>,
     /// The members that acknowledged writes.
     pub(crate) members: Members,
     /// The members that were observed out of recovery.
     pub(crate) primaries: Primaries,
-    /// What was seen of each member.
-    pub(crate) observed: Vec<Observed>,
+    /// The observations of each member.
+    pub(crate) observed: Vec<ObservedHost>,
 }
 
 /// Logs whose times are aligned with each other.
 pub(crate) struct Logs {
     /// Each writer's log, with its end time.
-    pub(crate) journals: Vec<(Log, u64)>,
-    /// By member.
-    pub(crate) observed: Vec<Observed>,
+    pub(crate) journals: Vec<(WriterLog, u64)>,
+    pub(crate) observed: Vec<ObservedHost>,
     /// Microseconds by which clocks of different logs may differ.
     pub(crate) skew: u64,
 }
 
 impl Logs {
     /// Aligns all times with the first log. `skew` applies only if the logs do not share a clock.
-    pub(crate) fn new(mut journals: Vec<(Log, u64)>, mut observed: Vec<Observed>, skew: u64) -> Self {
+    pub(crate) fn new(
+        mut journals: Vec<(WriterLog, u64)>,
+        mut observed: Vec<ObservedHost>,
+        skew: u64,
+    ) -> Self {
         let anchors = || {
             journals
                 .iter()
@@ -77,7 +79,7 @@ impl Logs {
         let axis = anchors().next().cloned().unwrap_or_default();
         let boots: BTreeSet<&str> = anchors().map(|anchor| anchor.boot.as_str()).collect();
         // A single log has no skew, even if its boot ID is unknown.
-        let one = anchors().count() < 2 || (boots.len() == 1 && !boots.contains(""));
+        let same_clock = anchors().count() < 2 || (boots.len() == 1 && !boots.contains(""));
         let shift = |anchor: &Anchor| anchor.shift_to(&axis).unwrap_or(0);
         for (log, until) in &mut journals {
             let by = shift(&log.anchor);
@@ -95,11 +97,11 @@ impl Logs {
                 }
             }
         }
-        Self { journals, observed, skew: if one { 0 } else { skew } }
+        Self { journals, observed, skew: if same_clock { 0 } else { skew } }
     }
 
     /// Reads the database and compares it with the logs.
-    pub(crate) async fn judge(self, connector: &Connector) -> anyhow::Result<Report> {
+    pub(crate) async fn judge(self, connector: &Connector) -> anyhow::Result<CheckReport> {
         let verdicts = self.verdicts(connector).await?;
         Ok(self.report(verdicts))
     }
@@ -110,7 +112,7 @@ impl Logs {
         for ((log, _), verdict) in self.journals.iter().zip(&mut verdicts) {
             let identity = &log.identity;
             *verdict = match (identity.mode, identity.workload) {
-                (Mode::Read, _) | (_, Workload::Appends) => continue,
+                (ConnectionMode::Read, _) | (_, Workload::Appends) => continue,
                 (_, Workload::Rows) => {
                     verdict::compare(&log.attempts, &rows::counted(&session, identity).await?)
                 }
@@ -125,8 +127,9 @@ impl Logs {
                 ),
             };
         }
-        let appends =
-            |log: &Log| log.identity.workload == Workload::Appends && log.identity.mode != Mode::Read;
+        let appends = |log: &WriterLog| {
+            log.identity.workload == Workload::Appends && log.identity.mode != ConnectionMode::Read
+        };
         let tables: BTreeSet<&str> = self
             .journals
             .iter()
@@ -134,8 +137,8 @@ impl Logs {
             .map(|(log, _)| log.identity.table.as_str())
             .collect();
         for table in tables {
-            let of_table = |log: &Log| appends(log) && log.identity.table == table;
-            let logs: Vec<&Log> =
+            let of_table = |log: &WriterLog| appends(log) && log.identity.table == table;
+            let logs: Vec<&WriterLog> =
                 self.journals.iter().map(|(log, _)| log).filter(|log| of_table(log)).collect();
             let names = logs.iter().enumerate().map(|(at, log)| (log.identity.writer.as_str(), at)).collect();
             let (lengths, entries) = rows::lists(&session, table, &names).await?;
@@ -149,8 +152,8 @@ impl Logs {
     }
 
     /// Builds the report. `verdicts` must be in the order of the journals.
-    pub(crate) fn report(self, mut verdicts: Vec<Verdict>) -> Report {
-        let logs: Vec<&Log> = self.journals.iter().map(|(log, _)| log).collect();
+    pub(crate) fn report(self, mut verdicts: Vec<Verdict>) -> CheckReport {
+        let logs: Vec<&WriterLog> = self.journals.iter().map(|(log, _)| log).collect();
         let members = members::judge(&logs, self.skew, &mut verdicts);
         let primaries = observed::judge(&self.observed, self.skew);
         let writers: Vec<Judgement> = self
@@ -158,11 +161,11 @@ impl Logs {
             .iter()
             .zip(verdicts)
             .map(|((log, until), verdict)| Judgement {
-                summary: summarise(&log.identity, &log.attempts, 0, *until),
+                summary: summarize(&log.identity, &log.attempts, 0, *until),
                 verdict,
             })
             .collect();
-        let mut report = Report {
+        let mut report = CheckReport {
             clean: false,
             violations: Vec::new(),
             unjudged: Vec::new(),
@@ -173,18 +176,18 @@ impl Logs {
             primaries,
             observed: self.observed,
         };
-        report.sum_up(self.skew);
+        report.add_totals(self.skew);
         report
     }
 }
 
-impl Report {
-    fn sum_up(&mut self, skew: u64) {
+impl CheckReport {
+    fn add_totals(&mut self, skew: u64) {
         for Judgement { summary, verdict } in &self.writers {
             for (what, count) in verdict.violations() {
                 self.violations.push(format!("{}: {count} {what}", summary.identity.writer));
             }
-            if summary.identity.mode == Mode::Read {
+            if summary.identity.mode == ConnectionMode::Read {
                 continue;
             }
             let (mode, workload) = (summary.identity.mode.word(), summary.identity.workload);
@@ -218,32 +221,27 @@ impl Report {
         self.clean = self.violations.is_empty();
     }
 
-    /// How many attempts of writers had this outcome.
-    pub(crate) fn attempts(&self, outcome: Outcome) -> u64 {
-        let writers = self.writers.iter().filter(|judged| judged.summary.identity.mode != Mode::Read);
-        writers
-            .map(|Judgement { summary, .. }| match outcome {
-                Outcome::Ok => summary.ok,
-                Outcome::Error => summary.error,
-                Outcome::Unknown => summary.unknown,
-            })
-            .sum()
+    /// Sums one counter over the summaries of all writers, leaving out readers.
+    pub(crate) fn total(&self, counter: fn(&Summary) -> u64) -> u64 {
+        let summaries = self.writers.iter().map(|judged| &judged.summary);
+        summaries.filter(|summary| summary.identity.mode != ConnectionMode::Read).map(counter).sum()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::outcome::AttemptOutcome;
     use crate::verdict::examples::{acknowledged, attempt, log};
 
-    fn at(mut log: Log, boot: &str, monotonic: u64, wall: u64) -> (Log, u64) {
+    fn at(mut log: WriterLog, boot: &str, monotonic: u64, wall: u64) -> (WriterLog, u64) {
         log.anchor = Anchor { boot: boot.to_owned(), monotonic, wall };
-        let until = log.attempts.last().map_or(0, |last| last.ended);
-        (log, until)
+        crate::arguments::check::with_end_time(log)
     }
 
-    /// The second log began three seconds after the first, by a wall clock that had gone back by five.
-    fn two(boot: &str) -> Logs {
+    /// Returns two logs. The second began three seconds after the first, but the wall clock was set back by
+    /// five seconds in between.
+    fn two_logs(boot: &str) -> Logs {
         let first = log([acknowledged(1, 10_000, 1, 1), acknowledged(2, 11_000, 2, 2)]);
         let second = log([acknowledged(1, 7_500, 1, 1)]);
         let journals = vec![at(first, "one", 1_000_000, 10_000_000), at(second, boot, 4_000_000, 8_000_000)];
@@ -252,7 +250,7 @@ mod tests {
 
     #[test]
     fn logs_of_one_boot_are_compared_by_its_monotonic_clock() {
-        let logs = two("one");
+        let logs = two_logs("one");
         assert_eq!((logs.skew, logs.journals[1].0.attempts[0].began), (0, 12_500_000));
         let report = logs.report(vec![Verdict::default(); 2]);
         assert!(!report.clean);
@@ -261,17 +259,17 @@ mod tests {
 
     #[test]
     fn logs_of_two_machines_are_compared_by_wall_time_and_a_margin() {
-        let logs = two("other");
+        let logs = two_logs("other");
         assert_eq!((logs.skew, logs.journals[1].0.attempts[0].began), (1_000_000, 7_500_000));
         let report = logs.report(vec![Verdict::default(); 2]);
         assert!(report.clean && report.unjudged.len() == 1, "{report:?}");
     }
 
     #[test]
-    fn any_violation_of_any_log_makes_it_unclean_and_the_longest_gap_is_that_of_the_kind() {
-        let one = log([attempt(1, Outcome::Ok, 0), attempt(2, Outcome::Ok, 100)]);
-        let mut other = log([attempt(1, Outcome::Ok, 0), attempt(2, Outcome::Ok, 300)]);
-        other.identity.mode = Mode::Fresh;
+    fn any_violation_makes_the_report_unclean_and_gaps_are_listed_by_kind() {
+        let one = log([attempt(1, AttemptOutcome::Ok, 0), attempt(2, AttemptOutcome::Ok, 100)]);
+        let mut other = log([attempt(1, AttemptOutcome::Ok, 0), attempt(2, AttemptOutcome::Ok, 300)]);
+        other.identity.mode = ConnectionMode::Fresh;
         let logs =
             || Logs::new(vec![at(one.clone(), "b", 0, 0), at(other.clone(), "b", 0, 0)], Vec::new(), 0);
         let clean = logs().report(vec![Verdict::default(); 2]);

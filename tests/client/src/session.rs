@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio_postgres::error::Severity;
@@ -16,37 +16,44 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls, Row};
 
 use crate::outcome::Failure;
-use target::{Resolver, Target};
-use tls::Roots;
+use target::{DatabaseUri, Resolver};
+use tls::CaFile;
 
-/// The timeouts of a session.
+pub(crate) type SqlParameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct SessionTimeouts {
     /// Covers name resolution, TCP, TLS and authentication.
     pub(crate) connect: Duration,
     pub(crate) statement: Duration,
 }
 
-/// Makes sessions at one target.
+/// Opens sessions to one database.
 pub(crate) struct Connector {
-    pub(crate) target: Target,
-    pub(crate) bounds: Bounds,
-    tls: Option<Roots>,
+    pub(crate) target: DatabaseUri,
+    pub(crate) timeouts: SessionTimeouts,
+    tls: Option<CaFile>,
     resolver: Resolver,
 }
 
 impl Connector {
     /// Fails if the URI requires TLS and `tls` is `None`.
-    pub(crate) fn new(target: Target, tls: Option<Roots>, bounds: Bounds) -> anyhow::Result<Self> {
+    pub(crate) fn new(target: DatabaseUri, tls: Option<CaFile>, timeouts: SessionTimeouts) -> Result<Self> {
         anyhow::ensure!(!target.verify || tls.is_some(), "sslmode=verify-full needs --ca-file");
-        Ok(Self { target, bounds, tls, resolver: Resolver::default() })
+        Ok(Self { target, timeouts, tls, resolver: Resolver::default() })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test(uri: &str, timeout: Duration) -> Self {
+        let timeouts = SessionTimeouts { connect: timeout, statement: timeout };
+        Self::new(DatabaseUri::parse(uri).unwrap(), None, timeouts).unwrap()
     }
 
     /// A copy that connects to another `host` or `host:port`.
     pub(crate) fn through(&self, host: &str) -> Self {
         Self {
             target: self.target.through(host),
-            bounds: self.bounds,
+            timeouts: self.timeouts,
             tls: self.tls.clone(),
             resolver: Resolver::default(),
         }
@@ -59,34 +66,41 @@ impl Connector {
 
     /// Like [`Self::through`], but uses `address` instead of resolving the name.
     pub(crate) fn at(&self, host: &str, address: IpAddr) -> Self {
-        let through = self.through(host);
-        Self { resolver: Resolver::known(&through.target.host, address), ..through }
+        Self { resolver: Resolver::known(address), ..self.through(host) }
     }
 
-    /// Sets both timeouts to `bound`.
-    pub(crate) fn within(self, bound: Duration) -> Self {
-        Self { bounds: Bounds { connect: bound, statement: bound }, ..self }
+    /// Sets both timeouts.
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeouts: SessionTimeouts { connect: timeout, statement: timeout }, ..self }
     }
 
-    /// Where the next session would go.
-    pub(crate) async fn address(&self) -> anyhow::Result<SocketAddr> {
+    /// The address that the next session would connect to.
+    pub(crate) async fn address(&self) -> Result<SocketAddr> {
         Ok(SocketAddr::new(self.resolver.resolve(&self.target).await?, self.target.port))
     }
 
-    /// Opens a session within the bound.
-    pub(crate) async fn open(&self) -> anyhow::Result<Session> {
-        tokio::time::timeout(self.bounds.connect, self.connect())
+    /// Opens a session within the connect timeout.
+    pub(crate) async fn open(&self) -> Result<ClientSession> {
+        tokio::time::timeout(self.timeouts.connect, self.connect())
             .await
             .with_context(|| format!("connect to {}: no session in time", self.target.host))?
             .with_context(|| format!("connect to {}", self.target.host))
     }
 
-    async fn connect(&self) -> anyhow::Result<Session> {
+    /// Returns `kept` unless its connection is known to be closed, and otherwise opens a new session.
+    pub(crate) async fn reuse_or_open(&self, kept: Option<ClientSession>) -> Result<ClientSession> {
+        match kept {
+            Some(session) if !session.client.is_closed() => Ok(session),
+            _ => self.open().await,
+        }
+    }
+
+    async fn connect(&self) -> Result<ClientSession> {
         let config = self.target.at(self.resolver.resolve(&self.target).await?);
         let warnings = Warnings::default();
         let (client, driver) = match &self.tls {
             Some(roots) if self.target.verify => {
-                let (client, connection) = config.connect(roots.now()?).await?;
+                let (client, connection) = config.connect(roots.reload()?).await?;
                 (client, tokio::spawn(drive(connection, warnings.clone())))
             }
             _ => {
@@ -94,7 +108,7 @@ impl Connector {
                 (client, tokio::spawn(drive(connection, warnings.clone())))
             }
         };
-        Ok(Session { client, driver, warnings, bound: self.bounds.statement })
+        Ok(ClientSession { client, driver, warnings, timeout: self.timeouts.statement })
     }
 }
 
@@ -107,7 +121,8 @@ impl Warnings {
     }
 }
 
-/// Polls the connection and collects warnings. A warning is stored before the caller gets the statement's result.
+/// Polls the connection and collects warnings. A warning is stored before the caller gets the statement's
+/// result.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -124,54 +139,42 @@ where
 }
 
 /// An open session. Dropping it closes the socket at once.
-pub(crate) struct Session {
+pub(crate) struct ClientSession {
     client: Client,
     driver: JoinHandle<()>,
     warnings: Warnings,
-    bound: Duration,
+    timeout: Duration,
 }
 
-impl Session {
-    /// Runs one autocommitted statement within the bound.
+impl ClientSession {
+    /// Runs one autocommitted statement within the statement timeout.
     ///
-    /// After [`Failure::TimedOut`] the session is out of step and must be dropped.
-    pub(crate) async fn run(
-        &self,
-        sql: &str,
-        parameters: &[(&(dyn ToSql + Sync), Type)],
-    ) -> Result<Vec<Row>, Failure> {
-        self.warnings.take();
-        let rows = tokio::time::timeout(self.bound, self.client.query_typed(sql, parameters))
-            .await
-            .map_err(|_| Failure::TimedOut)?
-            .map_err(Failure::Answered)?;
-        self.unless_warned(rows)
+    /// After [`Failure::TimedOut`], the statement may still be running, so the session must be dropped.
+    pub(crate) async fn run(&self, sql: &str, parameters: &[SqlParameter<'_>]) -> Result<Vec<Row>, Failure> {
+        self.execute(self.client.query_typed(sql, parameters)).await
     }
 
-    /// Like [`Session::run`], but sends several statements without parameters in one message.
+    /// Like [`ClientSession::run`], but sends several statements without parameters in one message.
     pub(crate) async fn batch(&self, sql: &str) -> Result<(), Failure> {
-        self.warnings.take();
-        tokio::time::timeout(self.bound, self.client.batch_execute(sql))
-            .await
-            .map_err(|_| Failure::TimedOut)?
-            .map_err(Failure::Answered)?;
-        self.unless_warned(())
+        self.execute(self.client.batch_execute(sql)).await
     }
 
-    fn unless_warned<T>(&self, answer: T) -> Result<T, Failure> {
+    /// Awaits `statement` with the timeout, and turns a warning into a failure.
+    async fn execute<T>(
+        &self,
+        statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, Failure> {
+        self.warnings.take();
+        let result = tokio::time::timeout(self.timeout, statement).await;
+        let answer = result.map_err(|_| Failure::TimedOut)?.map_err(Failure::Answered)?;
         match self.warnings.take().pop() {
             Some((code, text)) => Err(Failure::Warned { code, text }),
             None => Ok(answer),
         }
     }
-
-    /// Whether the connection is known to be gone.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.client.is_closed()
-    }
 }
 
-impl Drop for Session {
+impl Drop for ClientSession {
     fn drop(&mut self) {
         self.driver.abort();
     }

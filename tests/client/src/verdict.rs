@@ -1,7 +1,8 @@
 //! Compares the contents of the database with what the logs require.
 //!
-//! An acknowledged write must exist exactly once and a refused one must be absent; an unknown one may be either. Rows
-//! that nobody attempted are phantoms (S2). Each check is a pure function, with a test in which it finds a violation.
+//! An acknowledged write must exist exactly once, a refused one must be absent, and an unknown one may be
+//! either. A row without a logged attempt is a phantom (S2). Each check is a pure function, with a test in
+//! which it finds a violation.
 
 pub(crate) mod appends;
 pub(crate) mod deletes;
@@ -15,20 +16,20 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::attempt::Attempt;
-use crate::outcome::Outcome;
+use crate::attempt::LoggedAttempt;
+use crate::outcome::AttemptOutcome;
 
-/// The maximum number of examples in a verdict.
-const EXAMPLES: usize = 20;
+const MAX_EXAMPLES: usize = 20;
 
 /// The findings for one log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Verdict {
     /// Acknowledged attempts whose effect is missing.
     pub(crate) lost: u64,
-    /// Attempts that are there more than once.
+    /// Attempts that are stored more than once.
     pub(crate) duplicated: u64,
-    /// Rows that must not be there: refused, deleted, never attempted, or other than what was asked for.
+    /// Rows that must not exist, because they were refused, deleted or never attempted, or have the wrong
+    /// content.
     pub(crate) phantom: u64,
     /// The phantoms that were refused, or that reappeared after their deletion.
     pub(crate) resurrected: u64,
@@ -46,9 +47,9 @@ pub(crate) struct Verdict {
     pub(crate) holes: u64,
     /// Balances that do not match the stored transfers. A wrong total counts too.
     pub(crate) unbalanced: u64,
-    /// Acknowledgements of a member after another one had acknowledged on a later timeline.
+    /// Writes that a member acknowledged after another member had acknowledged one on a later timeline.
     pub(crate) stale: u64,
-    /// The time from the first acknowledgement on the later timeline to the last stale one.
+    /// The time from the first acknowledgment on the later timeline to the last stale one.
     pub(crate) stale_ms: u64,
     /// The first violations, each with its kind and attempt number.
     pub(crate) examples: Vec<String>,
@@ -77,7 +78,7 @@ impl Verdict {
     }
 
     fn note(&mut self, what: &str, n: i64) {
-        if self.examples.len() < EXAMPLES {
+        if self.examples.len() < MAX_EXAMPLES {
             self.examples.push(format!("{what} {n}"));
         }
     }
@@ -88,8 +89,13 @@ impl Verdict {
         self.note(what, n);
     }
 
-    /// Records duplicated rows and rows that nobody attempted. `rows` maps attempt numbers to counts.
-    fn note_rows(&mut self, rows: &BTreeMap<i64, i64>, outcomes: &BTreeMap<i64, Outcome>, in_flight: i64) {
+    /// Records duplicated rows and rows without a logged attempt. `rows` maps attempt numbers to counts.
+    fn note_rows(
+        &mut self,
+        rows: &BTreeMap<i64, i64>,
+        outcomes: &BTreeMap<i64, AttemptOutcome>,
+        in_flight: i64,
+    ) {
         for (&n, &count) in rows {
             if count > 1 {
                 self.duplicated += 1;
@@ -102,26 +108,31 @@ impl Verdict {
     }
 }
 
+/// Returns each attempt's outcome, and the number of the attempt that would come next.
+fn outcomes_by_number(attempts: &[LoggedAttempt]) -> (BTreeMap<i64, AttemptOutcome>, i64) {
+    let outcomes: BTreeMap<_, _> = attempts.iter().map(|attempt| (attempt.n, attempt.outcome)).collect();
+    let next = outcomes.keys().next_back().map_or(1, |last| last + 1);
+    (outcomes, next)
+}
+
 /// Compares a log of single rows with the database. `rows` maps attempt numbers to counts.
 ///
 /// The row after the last logged attempt may exist, because it may have been in flight when the log ended.
-pub(crate) fn compare(attempts: &[Attempt], rows: &BTreeMap<i64, i64>) -> Verdict {
+pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
-    let outcomes: BTreeMap<i64, Outcome> =
-        attempts.iter().map(|attempt| (attempt.n, attempt.outcome)).collect();
-    let in_flight = outcomes.keys().next_back().map_or(1, |last| last + 1);
+    let (outcomes, in_flight) = outcomes_by_number(attempts);
     for (&n, &outcome) in &outcomes {
-        let there = rows.contains_key(&n);
+        let present = rows.contains_key(&n);
         match outcome {
-            Outcome::Ok if there => verdict.found += 1,
-            Outcome::Ok => {
+            AttemptOutcome::Ok if present => verdict.found += 1,
+            AttemptOutcome::Ok => {
                 verdict.lost += 1;
                 verdict.note("lost", n);
             }
-            Outcome::Error if there => verdict.note_phantom(true, "phantom (refused)", n),
-            Outcome::Error => {}
-            Outcome::Unknown if there => verdict.unknown_present += 1,
-            Outcome::Unknown => verdict.unknown_absent += 1,
+            AttemptOutcome::Error if present => verdict.note_phantom(true, "phantom (refused)", n),
+            AttemptOutcome::Error => {}
+            AttemptOutcome::Unknown if present => verdict.unknown_present += 1,
+            AttemptOutcome::Unknown => verdict.unknown_absent += 1,
         }
     }
     verdict.note_rows(rows, &outcomes, in_flight);
@@ -136,10 +147,10 @@ mod tests {
     #[test]
     fn a_clean_run_is_clean_and_unknown_may_be_either() {
         let log = [
-            attempt(1, Outcome::Ok, 0),
-            attempt(2, Outcome::Unknown, 1),
-            attempt(3, Outcome::Unknown, 2),
-            attempt(4, Outcome::Error, 3),
+            attempt(1, AttemptOutcome::Ok, 0),
+            attempt(2, AttemptOutcome::Unknown, 1),
+            attempt(3, AttemptOutcome::Unknown, 2),
+            attempt(4, AttemptOutcome::Error, 3),
         ];
         let verdict = compare(&log, &BTreeMap::from([(1, 1), (3, 1), (5, 1)]));
         assert!(verdict.is_clean(), "{verdict:?}");
@@ -148,7 +159,7 @@ mod tests {
 
     #[test]
     fn an_acknowledged_row_that_is_missing_is_lost() {
-        let log = [attempt(1, Outcome::Ok, 0), attempt(2, Outcome::Ok, 1)];
+        let log = [attempt(1, AttemptOutcome::Ok, 0), attempt(2, AttemptOutcome::Ok, 1)];
         let verdict = compare(&log, &BTreeMap::from([(1, 1)]));
         assert_eq!(verdict.violations(), [("acknowledged and lost", 1)]);
         assert_eq!(verdict.examples, ["lost 2"]);
@@ -156,20 +167,20 @@ mod tests {
 
     #[test]
     fn a_row_that_is_there_twice_is_duplicated() {
-        let log = [attempt(1, Outcome::Ok, 0), attempt(2, Outcome::Unknown, 1)];
+        let log = [attempt(1, AttemptOutcome::Ok, 0), attempt(2, AttemptOutcome::Unknown, 1)];
         let verdict = compare(&log, &BTreeMap::from([(1, 1), (2, 2)]));
         assert_eq!(verdict.violations(), [("duplicated", 1)]);
     }
 
     #[test]
     fn a_refused_row_that_is_there_is_resurrected() {
-        let verdict = compare(&[attempt(1, Outcome::Error, 0)], &BTreeMap::from([(1, 1)]));
+        let verdict = compare(&[attempt(1, AttemptOutcome::Error, 0)], &BTreeMap::from([(1, 1)]));
         assert_eq!((verdict.violations(), verdict.phantom), (vec![("resurrected", 1)], 1));
     }
 
     #[test]
     fn a_row_that_nobody_attempted_is_a_phantom() {
-        let verdict = compare(&[attempt(1, Outcome::Ok, 0)], &BTreeMap::from([(1, 1), (9, 1)]));
+        let verdict = compare(&[attempt(1, AttemptOutcome::Ok, 0)], &BTreeMap::from([(1, 1), (9, 1)]));
         assert_eq!(verdict.violations(), [("there though nobody asked for it", 1)]);
     }
 }

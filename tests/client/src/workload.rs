@@ -1,8 +1,9 @@
 //! The workloads and their SQL statements.
 //!
-//! Every attempt stores its writer and number, so the check can later find out whether it took effect. These columns
-//! have no unique constraint on purpose, so that duplicates show. Every acknowledgement names its server and timeline.
-//! The data of an attempt is a function of its number, so the check can recompute it and compare it with the database.
+//! Every attempt stores its writer and number, so the check can later find out whether it took effect. These
+//! columns have no unique constraint on purpose, so that duplicates show. Every acknowledgment names its
+//! server and timeline. The data of an attempt is a function of its number, so the check can recompute it and
+//! compare it with the database.
 
 mod prepare;
 
@@ -11,24 +12,24 @@ use tokio_postgres::types::Type;
 
 pub(crate) use prepare::prepare;
 
-use crate::attempt::{Answer, Identity, Workload};
+use crate::attempt::{ServerReply, Workload, WriterIdentity, column};
 use crate::outcome::Failure;
-use crate::session::Session;
+use crate::session::{ClientSession, SqlParameter};
 
-/// The initial balance of each account.
-pub(crate) const INITIAL: i64 = 1000;
+pub(crate) const INITIAL_BALANCE: i64 = 1000;
 /// In [`Workload::Deletes`], attempt `n + KEPT_FOR` deletes row `n`.
 pub(crate) const KEPT_FOR: i64 = 10;
 
-/// The server's address and port. [`TIMELINE`] takes its timeline from the first eight digits of the WAL file's name.
-const WHO: &str = "pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port()";
+/// SQL for the server's address and port.
+const SERVER_ADDRESS: &str = "pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port()";
+/// SQL for the current timeline, which is the first eight hexadecimal digits of the WAL file's name.
 const TIMELINE: &str = "('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), \
                         1, 8))::pg_catalog.bit(32)::int4";
 
 /// How concurrent transfers are isolated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Isolation {
-    /// Row locks, taken in one order.
+    /// Row locks, taken in the order of the account IDs.
     Locks,
     /// SERIALIZABLE, without explicit locks.
     Serializable,
@@ -41,21 +42,19 @@ pub(crate) struct Dialect {
     pub(crate) timeline: bool,
 }
 
-/// One writer's statements.
-pub(crate) struct Plan {
-    identity: Identity,
+pub(crate) struct WriterStatements {
+    identity: WriterIdentity,
     begin: String,
     lock: Option<String>,
     update: String,
     insert: String,
 }
 
-impl Plan {
-    /// The statements for this identity.
-    pub(crate) fn new(identity: Identity, isolation: Isolation, dialect: Dialect) -> Self {
+impl WriterStatements {
+    pub(crate) fn new(identity: WriterIdentity, isolation: Isolation, dialect: Dialect) -> Self {
         let table = &identity.table;
         let timeline = if dialect.timeline { TIMELINE } else { "NULL::int4" };
-        let answer = format!("{WHO}, {timeline}");
+        let answer = format!("{SERVER_ADDRESS}, {timeline}");
         let insert = match identity.workload {
             Workload::Rows => format!("INSERT INTO {table} (writer, n) VALUES ($1, $2) RETURNING {answer}"),
             Workload::Transfers => format!(
@@ -93,8 +92,7 @@ impl Plan {
         }
     }
 
-    /// Makes one attempt.
-    pub(crate) async fn attempt(&self, session: &Session, n: i64) -> Result<Answer, Failure> {
+    pub(crate) async fn attempt(&self, session: &ClientSession, n: i64) -> Result<ServerReply, Failure> {
         let writer = &self.identity.writer;
         match self.identity.workload {
             Workload::Rows | Workload::Deletes => {
@@ -102,7 +100,7 @@ impl Plan {
             }
             Workload::Appends => {
                 let list = list(n, self.identity.size);
-                let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
+                let parameters: [SqlParameter<'_>; 3] =
                     [(writer, Type::TEXT), (&n, Type::INT8), (&list, Type::INT4)];
                 answer(&session.run(&self.insert, &parameters).await?)
             }
@@ -110,23 +108,23 @@ impl Plan {
         }
     }
 
-    async fn transfer(&self, session: &Session, n: i64) -> Result<Answer, Failure> {
+    async fn transfer(&self, session: &ClientSession, n: i64) -> Result<ServerReply, Failure> {
         let before = |failure| Failure::NotCommitted(Box::new(failure));
-        let answer = self.within(session, n).await.map_err(before)?;
+        let answer = self.transfer_until_commit(session, n).await.map_err(before)?;
         session.batch("COMMIT").await?;
         Ok(answer)
     }
 
-    async fn within(&self, session: &Session, n: i64) -> Result<Answer, Failure> {
+    async fn transfer_until_commit(&self, session: &ClientSession, n: i64) -> Result<ServerReply, Failure> {
         let Transfer { source, target, amount } = transfer(n, self.identity.size);
         session.batch(&self.begin).await?;
-        let two: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
+        let parameters: [SqlParameter<'_>; 3] =
             [(&source, Type::INT4), (&target, Type::INT4), (&amount, Type::INT8)];
         if let Some(lock) = &self.lock {
-            session.run(lock, two.get(..2).unwrap_or_default()).await?;
+            session.run(lock, parameters.get(..2).unwrap_or_default()).await?;
         }
-        session.run(&self.update, &two).await?;
-        let row: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 5] = [
+        session.run(&self.update, &parameters).await?;
+        let row: [SqlParameter<'_>; 5] = [
             (&self.identity.writer, Type::TEXT),
             (&n, Type::INT8),
             (&source, Type::INT4),
@@ -157,22 +155,22 @@ pub(crate) fn transfer(n: i64, accounts: i32) -> Transfer {
     }
 }
 
-/// The list that this number is appended to.
+/// The list to which attempt `n` appends.
 pub(crate) fn list(n: i64, lists: i32) -> i32 {
     i32::try_from(n.rem_euclid(i64::from(lists.max(1)))).unwrap_or(0)
 }
 
 /// Parses the `RETURNING` row. Every workload writes a row, so an empty result is a failure.
-fn answer(rows: &[Row]) -> Result<Answer, Failure> {
+fn answer(rows: &[Row]) -> Result<ServerReply, Failure> {
     let Some(row) = rows.first() else {
         return Err(Failure::NotSent(anyhow::anyhow!("the statement wrote no row")));
     };
-    Ok(Answer {
-        server: row.try_get::<_, Option<&str>>(0).ok().flatten().and_then(|text| text.parse().ok()),
-        port: row.try_get::<_, Option<i32>>(1).ok().flatten().and_then(|port| u16::try_from(port).ok()),
-        timeline: row.try_get::<_, Option<i32>>(2).ok().flatten().map(i32::cast_unsigned),
+    Ok(ServerReply {
+        server: column::<&str>(row, 0).and_then(|text| text.parse().ok()),
+        port: column::<i32>(row, 1).and_then(|port| u16::try_from(port).ok()),
+        timeline: column(row, 2).map(i32::cast_unsigned),
         in_recovery: None,
-        position: row.try_get::<_, Option<i64>>(3).ok().flatten(),
+        position: column(row, 3),
     })
 }
 

@@ -1,24 +1,24 @@
-//! Judges logs, by themselves or with the database.
+//! The subcommands `check`, which compares logs with the database, and `summary`, which reads only a log.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 
-use super::connect::Connect;
+use super::connect::ConnectOptions;
 use super::duration;
-use crate::journal::{Journal, Lines, Log};
+use crate::journal::{Journal, JsonLinesFile, WriterLog};
 use crate::observer::observation::Observations;
 use crate::report::Logs;
-use crate::report::summary::summarise;
+use crate::report::summary::summarize;
 
 /// Compares logs with the database.
 #[derive(Args)]
-pub(crate) struct Check {
+pub(crate) struct CheckArguments {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectOptions,
     /// A log to check; may be repeated.
     #[arg(long)]
     expect: Vec<PathBuf>,
@@ -35,22 +35,22 @@ pub(crate) struct Check {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For programs.
+    /// One line of JSON, for programs.
     Json,
-    /// For people.
+    /// Plain text, for people.
     Text,
 }
 
 /// Prints a summary of one log.
 #[derive(Args)]
-pub(crate) struct SummaryOf {
-    /// The log.
+pub(crate) struct SummaryArguments {
+    /// The path of the log.
     log: PathBuf,
 }
 
-impl Check {
+impl CheckArguments {
     /// Exits with 1 if a guarantee is violated, and with 2 if the check cannot run.
-    pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) async fn run(self) -> Result<ExitCode> {
         match self.judge().await {
             Ok(true) => Ok(ExitCode::SUCCESS),
             Ok(false) => Ok(ExitCode::FAILURE),
@@ -62,7 +62,7 @@ impl Check {
     }
 
     /// Returns whether every guarantee held.
-    async fn judge(&self) -> anyhow::Result<bool> {
+    async fn judge(&self) -> Result<bool> {
         let mut paths = self.expect.clone();
         for directory in &self.log_dir {
             paths.extend(logs_in(directory)?);
@@ -77,23 +77,23 @@ impl Check {
     }
 }
 
-/// Reads logs of every kind.
-pub(crate) fn gather(paths: &[PathBuf], skew: Duration) -> anyhow::Result<Logs> {
+/// Reads the logs of writers, readers and observers.
+pub(crate) fn gather(paths: &[PathBuf], skew: Duration) -> Result<Logs> {
     let (mut journals, mut observed) = (Vec::new(), Vec::new());
     for path in paths {
-        let lines = Lines::read(path)?;
+        let lines = JsonLinesFile::read(path)?;
         match lines.first() {
             // An empty log is harmless: a writer makes no attempt before it has written the header.
             None => eprintln!("{} is empty", path.display()),
-            Some(head) if Observations::is_one(head) => observed.push(Observations::read(path)?),
-            Some(_) => journals.push(ended(Journal::read(path)?)),
+            Some(head) if Observations::is_header(head) => observed.push(Observations::read(path)?),
+            Some(_) => journals.push(with_end_time(Journal::read(path)?)),
         }
     }
     Ok(Logs::new(journals, observed, u64::try_from(skew.as_micros()).context("--skew")?))
 }
 
-/// The logs of a directory, by name.
-pub(crate) fn logs_in(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+/// Lists the logs in a directory, sorted by name.
+pub(crate) fn logs_in(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?;
     let paths = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>();
     let mut paths = paths.with_context(|| format!("list {}", directory.display()))?;
@@ -103,15 +103,15 @@ pub(crate) fn logs_in(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Pairs a finished log with the end time of its last attempt.
-pub(crate) fn ended(log: Log) -> (Log, u64) {
+pub(crate) fn with_end_time(log: WriterLog) -> (WriterLog, u64) {
     let until = log.attempts.last().map_or(0, |last| last.ended);
     (log, until)
 }
 
-impl SummaryOf {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let (log, until) = ended(Journal::read(&self.log)?);
-        println!("{}", serde_json::to_string(&summarise(&log.identity, &log.attempts, 0, until))?);
+impl SummaryArguments {
+    pub(super) fn run(self) -> Result<ExitCode> {
+        let (log, until) = with_end_time(Journal::read(&self.log)?);
+        println!("{}", serde_json::to_string(&summarize(&log.identity, &log.attempts, 0, until))?);
         Ok(ExitCode::SUCCESS)
     }
 }

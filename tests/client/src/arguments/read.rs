@@ -1,4 +1,4 @@
-//! Reading only.
+//! The subcommand `read`, which logs which server answers and writes nothing.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -7,37 +7,36 @@ use std::time::Duration;
 use clap::Args;
 use tokio::sync::watch;
 
-use super::connect::Connect;
+use super::connect::ConnectOptions;
 use super::duration;
-use super::run_options::{RunOptions, or_die};
-use crate::attempt::{Mode, Workload};
+use super::run_options::{RunOptions, exit_on_error};
+use crate::attempt::{ConnectionMode, Workload};
 use crate::control::Control;
-use crate::reader::Reader;
+use crate::reader::PeriodicReader;
 
-/// Reads only.
+/// Queries the database periodically, and logs which server answers.
 #[derive(Args)]
-pub(crate) struct Read {
+pub(crate) struct ReadArguments {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectOptions,
     #[command(flatten)]
     options: RunOptions,
-    /// The pace.
+    /// The interval between queries.
     #[arg(long, default_value = "100ms", value_parser = duration)]
     every: Duration,
 }
 
-impl Read {
-    /// Reads until it is told to stop.
+impl ReadArguments {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let connector = Arc::new(self.connect.connector()?);
         let listener = self.options.listener()?;
         let (stop, stopped) = watch::channel(false);
-        let journal =
-            self.options.journal("read", Mode::Read, &connector.target.host, "", (Workload::Rows, 0))?;
-        let reader = Reader { connector: connector.clone(), journal: journal.clone(), every: self.every };
-        tokio::spawn(or_die(reader.run(stopped)));
-        self.options
-            .serve(Control { journals: vec![journal], observers: vec![], connector, stop }, listener)
-            .await
+        let host = &connector.target.host;
+        let journal = self.options.journal("read", ConnectionMode::Read, host, "", (Workload::Rows, 0))?;
+        let reader =
+            PeriodicReader { connector: connector.clone(), journal: journal.clone(), every: self.every };
+        tokio::spawn(exit_on_error(reader.run(stopped)));
+        let control = Control { journals: vec![journal], observers: vec![], connector, stop };
+        self.options.serve(control, listener).await
     }
 }

@@ -1,4 +1,4 @@
-//! What writing and reading have in common: where the logs are, the HTTP port, and how a run ends.
+//! The options that `write` and `read` share: the log directory, the HTTP port, and the duration of the run.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,35 +6,36 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use clap::Args;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{duration, identifier};
-use crate::attempt::{Identity, Mode, Workload};
+use crate::attempt::{ConnectionMode, Workload, WriterIdentity};
 use crate::clock;
 use crate::control::Control;
-use crate::journal::{Durability, Journal};
+use crate::journal::{Journal, SyncPolicy};
 use crate::observer::observation::Observations;
 
 /// Where the logs are, the HTTP port, and how the run ends.
 #[derive(Args)]
 pub(crate) struct RunOptions {
-    /// Directory of the logs, one file per writer, reader and observer; made when missing.
+    /// The directory of the logs, with one file per writer, reader and observer. It is created if it is
+    /// missing.
     #[arg(long, default_value = "/log")]
     log_dir: PathBuf,
-    /// When to fsync a log: `never` (lines survive a crash of this program, but not of the machine), `each` (after
-    /// every line), or an interval such as 100ms.
+    /// When to fsync a log: `never` (lines survive a crash of this program, but not of the machine), `each`
+    /// (after every line), or an interval such as 100ms.
     #[arg(long, default_value = "never", value_parser = durability)]
-    sync: Durability,
-    /// Where to answer HTTP, or `off`.
+    sync: SyncPolicy,
+    /// The address of the HTTP endpoints, or `off`.
     #[arg(long, default_value = "[::]:8080", value_parser = listen)]
     listen: Listen,
     /// This client's ID, which is part of each writer's name. Clients that share a table need different IDs.
     #[arg(long, default_value = "a", value_parser = identifier)]
     id: String,
-    /// End by itself after this time.
+    /// Stop after this time.
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     time: Option<Duration>,
 }
@@ -52,17 +53,17 @@ fn listen(text: &str) -> Result<Listen, String> {
     }
 }
 
-fn durability(text: &str) -> Result<Durability, String> {
+fn durability(text: &str) -> Result<SyncPolicy, String> {
     match text {
-        "never" => Ok(Durability::Kernel),
-        "each" => Ok(Durability::Each),
-        _ => duration(text).map(Durability::Every),
+        "never" => Ok(SyncPolicy::Kernel),
+        "each" => Ok(SyncPolicy::Each),
+        _ => duration(text).map(SyncPolicy::Every),
     }
 }
 
 impl RunOptions {
-    /// Takes the port before anything is written.
-    pub(super) fn listener(&self) -> anyhow::Result<Option<TcpListener>> {
+    /// Binds the HTTP port. Call this first, so that a port conflict fails before anything is written.
+    pub(super) fn listener(&self) -> Result<Option<TcpListener>> {
         match self.listen {
             Listen::Off => Ok(None),
             Listen::At(address) => {
@@ -71,42 +72,38 @@ impl RunOptions {
         }
     }
 
-    /// Begins a log.
+    /// Creates the log of a writer or a reader.
     pub(super) fn journal(
         &self,
         prefix: &str,
-        mode: Mode,
+        mode: ConnectionMode,
         host: &str,
         table: &str,
         (workload, size): (Workload, i32),
-    ) -> anyhow::Result<Arc<Journal>> {
+    ) -> Result<Arc<Journal>> {
         let (host, table) = (host.to_owned(), table.to_owned());
-        let identity = Identity { writer: self.name(prefix), mode, host, table, workload, size };
-        self.directory()?;
+        let identity = WriterIdentity { writer: self.name(prefix), mode, host, table, workload, size };
+        self.create_log_dir()?;
         Ok(Arc::new(Journal::create(&self.log_dir, self.sync, identity)?))
     }
 
-    /// Begins the log of an observer.
-    pub(super) fn observations(&self, prefix: &str, host: &str) -> anyhow::Result<Arc<Observations>> {
-        self.directory()?;
+    /// Creates the log of an observer.
+    pub(super) fn observations(&self, prefix: &str, host: &str) -> Result<Arc<Observations>> {
+        self.create_log_dir()?;
         Ok(Arc::new(Observations::create(&self.log_dir, self.sync, &self.name(prefix), host)?))
     }
 
-    /// The name of a writer. After a restart of the container it must be a new one.
+    /// Returns the name of a writer. It includes the time, so that a restarted container never reuses a name.
     fn name(&self, prefix: &str) -> String {
         format!("{prefix}_{}_{}", self.id, clock::now())
     }
 
-    fn directory(&self) -> anyhow::Result<()> {
+    fn create_log_dir(&self) -> Result<()> {
         std::fs::create_dir_all(&self.log_dir).with_context(|| format!("make {}", self.log_dir.display()))
     }
 
-    /// Serves HTTP until the time is over or a signal arrives, then ends all writers and prints a summary of the logs.
-    pub(super) async fn serve(
-        &self,
-        control: Control,
-        listener: Option<TcpListener>,
-    ) -> anyhow::Result<ExitCode> {
+    /// Serves HTTP until `--for` expires or a signal arrives. Then stops all writers and prints a summary.
+    pub(super) async fn serve(&self, control: Control, listener: Option<TcpListener>) -> Result<ExitCode> {
         let control = Arc::new(control);
         let mut terminated = signal(SignalKind::terminate())?;
         let mut interrupted = signal(SignalKind::interrupt())?;
@@ -139,8 +136,8 @@ impl RunOptions {
     }
 }
 
-/// Ends the program when a log cannot be written, since a client without a log proves nothing.
-pub(super) async fn or_die(task: impl Future<Output = anyhow::Result<()>>) {
+/// Exits the process if the task cannot write its log, because a client without a log proves nothing.
+pub(super) async fn exit_on_error(task: impl Future<Output = Result<()>>) {
     if let Err(error) = task.await {
         eprintln!("error: {error:#}");
         std::process::exit(2);
@@ -152,11 +149,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_for_where_and_when() {
+    fn listen_and_sync_values_are_parsed() {
         assert_eq!(listen("off"), Ok(Listen::Off));
         assert!(listen("127.0.0.1:0").is_ok() && listen("everywhere").is_err());
-        assert_eq!(durability("each"), Ok(Durability::Each));
-        assert_eq!(durability("50ms"), Ok(Durability::Every(Duration::from_millis(50))));
+        assert_eq!(durability("each"), Ok(SyncPolicy::Each));
+        assert_eq!(durability("50ms"), Ok(SyncPolicy::Every(Duration::from_millis(50))));
         assert!(durability("often").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Writing: which workloads, with which connections, how many of each, and who is watched meanwhile.
+//! The subcommand `write`, which starts the chosen writers, an optional reader, and the observers of members.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -7,115 +7,113 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use tokio::sync::watch;
 
-use super::connect::Connect;
-use super::run_options::{RunOptions, or_die};
+use super::connect::ConnectOptions;
+use super::run_options::{RunOptions, exit_on_error};
 use super::{duration, identifier};
-use crate::attempt::{Mode, Workload};
+use crate::attempt::{ConnectionMode, Workload};
 use crate::control::Control;
 use crate::login;
-use crate::observer::Observer;
-use crate::reader::Reader;
+use crate::observer::MemberObserver;
+use crate::reader::PeriodicReader;
 use crate::session::Connector;
-use crate::workload::{self, Isolation, Plan};
-use crate::writer::Writer;
+use crate::workload::{self, Isolation, WriterStatements};
+use crate::writer::PacedWriter;
 
-/// How long the tables may take to be made.
-const PREPARE: Duration = Duration::from_secs(60);
+/// How long to retry creating the tables.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Writes.
+/// Writes until it is stopped. A PACE is the interval between the starts of two attempts.
 #[derive(Args)]
-pub(crate) struct Write {
+pub(crate) struct WriteArguments {
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectOptions,
     #[command(flatten)]
     options: RunOptions,
     /// Write with a new connection for each row, at this pace.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "5ms", value_parser = duration)]
     fresh: Option<Duration>,
-    /// How many attempts of one writer with fresh connections may be under way at once: more than one stands for clients
-    /// that know nothing of each other, so that one that hangs holds nobody up.
+    /// How many attempts of a --fresh writer may run at once. More than one simulates independent clients, so
+    /// that a hanging attempt does not delay the next ones.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     fresh_at_once: u16,
     /// Write with one kept connection, at this pace.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "5ms", value_parser = duration)]
     kept: Option<Duration>,
-    /// Transfer between accounts, at this pace; the sum of all is kept.
+    /// Transfer money between accounts, at this pace. The total must stay constant.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     transfers: Option<Duration>,
-    /// Append to lists, at this pace; their order tells more than that something is there.
+    /// Append to lists, at this pace. This checks the order of writes as well as their presence.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     appends: Option<Duration>,
     /// Write rows and delete each a little later, at this pace.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     deletes: Option<Duration>,
-    /// The connections of --transfers, --appends and --deletes.
+    /// How --transfers, --appends and --deletes connect.
     #[arg(long, value_enum, default_value = "kept")]
-    connections: Connections,
-    /// How many writers of each kind.
+    connections: ConnectionChoice,
+    /// The number of writers of each kind.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     writers: u16,
-    /// Also write rows to this host over a kept connection that stays with the address its name has first, whatever it
-    /// leads to later; again for more.
+    /// Also write rows to this host, always reconnecting to the first address that its name resolved to. May
+    /// be repeated.
     #[arg(long, value_name = "HOST[:PORT]")]
     pin: Vec<String>,
     /// The pace of --pin.
     #[arg(long, default_value = "5ms", value_parser = duration)]
     pin_every: Duration,
-    /// Look at each of these members all the time: is it up, what role does it say it has?
+    /// Poll each of these members, and log whether it is up and which role it reports.
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     observe: Vec<String>,
-    /// The pace of looking.
+    /// The interval between two polls of --observe.
     #[arg(long, default_value = "50ms", value_parser = duration)]
     observe_every: Duration,
-    /// The longest look.
+    /// The timeout for connecting and for the query of --observe.
     #[arg(long, default_value = "1s", value_parser = duration)]
     observe_timeout: Duration,
-    /// How transfers keep out of each other's way.
+    /// How concurrent transfers are isolated.
     #[arg(long, value_enum, default_value = "locks")]
     isolation: Isolation,
-    /// How many accounts.
+    /// The number of accounts for --transfers.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(i32).range(2..=100_000))]
     accounts: i32,
-    /// How many lists.
+    /// The number of lists for --appends.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(i32).range(1..=100_000))]
     lists: i32,
-    /// The table, also the beginning of the names of the other tables; made when missing.
+    /// The table for rows, and the prefix of the other tables. Missing tables are created.
     #[arg(long, default_value = "t", value_parser = identifier)]
     table: String,
-    /// Store the user's password again with one round of hashing instead of 4096, so that logins take no processor from a
-    /// database on the same machine. Only for a database that is thrown away.
+    /// Store the user's password again with one round of hashing instead of 4096, so that logins do not take
+    /// CPU time from a database on the same machine. Use this only with a disposable database.
     #[arg(long)]
     cheap_logins: bool,
     /// Read through this host as well.
     #[arg(long)]
     read_host: Option<String>,
-    /// The pace of reading.
+    /// The interval between the queries of --read-host.
     #[arg(long, default_value = "100ms", value_parser = duration)]
     read_every: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Connections {
-    /// One that is kept.
+enum ConnectionChoice {
+    /// Keep one connection.
     Kept,
-    /// A new one for each attempt.
+    /// Open a new connection for each attempt.
     Fresh,
-    /// A writer with each.
+    /// Run one writer of each kind.
     Both,
 }
 
-/// One kind of writer.
-struct Kind {
+struct WriterKind {
     prefix: String,
-    mode: Mode,
+    mode: ConnectionMode,
     every: Duration,
     workload: Workload,
     size: i32,
     connector: Arc<Connector>,
 }
 
-impl Write {
-    /// Writes until it is told to stop.
+impl WriteArguments {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let connector = Arc::new(self.connect.connector()?);
         let kinds = self.kinds(&connector);
@@ -125,7 +123,7 @@ impl Write {
         );
         let listener = self.options.listener()?;
         let needs: Vec<(Workload, i32)> = kinds.iter().map(|kind| (kind.workload, kind.size)).collect();
-        let dialect = workload::prepare(&connector, &self.table, &needs, PREPARE).await?;
+        let dialect = workload::prepare(&connector, &self.table, &needs, PREPARE_TIMEOUT).await?;
         if self.cheap_logins {
             login::make_cheap(&connector).await?;
         }
@@ -136,41 +134,40 @@ impl Write {
                 let prefix =
                     if number == 1 { kind.prefix.clone() } else { format!("{}{number}", kind.prefix) };
                 let host = &kind.connector.target.host;
-                let journal = self.options.journal(
-                    &prefix,
-                    kind.mode,
-                    host,
-                    &self.table,
-                    (kind.workload, kind.size),
-                )?;
+                let workload = (kind.workload, kind.size);
+                let journal = self.options.journal(&prefix, kind.mode, host, &self.table, workload)?;
                 journals.push(journal.clone());
-                let plan = Plan::new(journal.identity.clone(), self.isolation, dialect);
-                // Others are judged by their order.
+                let plan = WriterStatements::new(journal.identity.clone(), self.isolation, dialect);
+                // Only single rows may be written concurrently. The checks of the other workloads rely on the
+                // order of attempts.
                 let at_once =
                     if kind.workload == Workload::Rows { usize::from(self.fresh_at_once) } else { 1 };
-                let writer =
-                    Writer { connector: kind.connector.clone(), journal, plan, every: kind.every, at_once };
-                tokio::spawn(or_die(writer.run(stopped.clone())));
+                let connector = kind.connector.clone();
+                let writer = PacedWriter { connector, journal, plan, every: kind.every, at_once };
+                tokio::spawn(exit_on_error(writer.run(stopped.clone())));
             }
         }
         if let Some(host) = &self.read_host {
-            let journal = self.options.journal("read", Mode::Read, host, &self.table, (Workload::Rows, 0))?;
+            let journal =
+                self.options.journal("read", ConnectionMode::Read, host, &self.table, (Workload::Rows, 0))?;
             journals.push(journal.clone());
             let connector = Arc::new(connector.through(host));
-            tokio::spawn(or_die(Reader { connector, journal, every: self.read_every }.run(stopped.clone())));
+            let reader = PeriodicReader { connector, journal, every: self.read_every };
+            tokio::spawn(exit_on_error(reader.run(stopped.clone())));
         }
         let mut observers = Vec::new();
         for (index, host) in self.observe.iter().enumerate() {
             let log = self.options.observations(&format!("observe{}", index + 1), host)?;
             observers.push(log.clone());
-            let connector = connector.through(host).within(self.observe_timeout);
-            tokio::spawn(or_die(Observer { connector, log, every: self.observe_every }.run(stopped.clone())));
+            let connector = connector.through(host).with_timeout(self.observe_timeout);
+            let observer = MemberObserver { connector, log, every: self.observe_every };
+            tokio::spawn(exit_on_error(observer.run(stopped.clone())));
         }
         self.options.serve(Control { journals, observers, connector, stop }, listener).await
     }
 
-    fn kinds(&self, connector: &Arc<Connector>) -> Vec<Kind> {
-        let kind = |prefix: &str, mode, every, (workload, size)| Kind {
+    fn kinds(&self, connector: &Arc<Connector>) -> Vec<WriterKind> {
+        let kind = |prefix: &str, mode, every, (workload, size)| WriterKind {
             prefix: prefix.to_owned(),
             mode,
             every,
@@ -179,7 +176,7 @@ impl Write {
             connector: connector.clone(),
         };
         let mut kinds = Vec::new();
-        for (mode, every) in [(Mode::Fresh, self.fresh), (Mode::Kept, self.kept)] {
+        for (mode, every) in [(ConnectionMode::Fresh, self.fresh), (ConnectionMode::Kept, self.kept)] {
             kinds.extend(every.map(|every| kind(mode.word(), mode, every, (Workload::Rows, 0))));
         }
         for (every, workload, size) in [
@@ -188,18 +185,19 @@ impl Write {
             (self.deletes, Workload::Deletes, 0),
         ] {
             let Some(every) = every else { continue };
-            for (mode, suffix, other) in
-                [(Mode::Kept, "", Connections::Fresh), (Mode::Fresh, "_fresh", Connections::Kept)]
-            {
+            for (mode, suffix, other) in [
+                (ConnectionMode::Kept, "", ConnectionChoice::Fresh),
+                (ConnectionMode::Fresh, "_fresh", ConnectionChoice::Kept),
+            ] {
                 if self.connections != other {
                     kinds.push(kind(&format!("{}{suffix}", workload.word()), mode, every, (workload, size)));
                 }
             }
         }
         for (index, host) in self.pin.iter().enumerate() {
-            let pinned =
-                kind(&format!("pin{}", index + 1), Mode::Pinned, self.pin_every, (Workload::Rows, 0));
-            kinds.push(Kind { connector: Arc::new(connector.pinned(host)), ..pinned });
+            let prefix = format!("pin{}", index + 1);
+            let pinned = kind(&prefix, ConnectionMode::Pinned, self.pin_every, (Workload::Rows, 0));
+            kinds.push(WriterKind { connector: Arc::new(connector.pinned(host)), ..pinned });
         }
         kinds
     }

@@ -1,52 +1,52 @@
-//! What an observer saw of one member: equal observations in a row are one run.
+//! The log of an observer, in which consecutive equal observations of a member are merged into one *run*.
 //!
-//! Unknown is a value of its own, for the port and for the role. A run is written to the file when it ends and at least
-//! once a second, so at most one second is lost.
+//! A run is written to the file when it ends, and at least once a second, so a crash loses at most one
+//! second.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::attempt::Member;
 use crate::clock::{self, Anchor};
-use crate::journal::{Durability, Lines};
+use crate::journal::{JsonLinesFile, SyncPolicy};
 
-/// The longest run that one line may cover, in microseconds.
-const LONGEST: u64 = 1_000_000;
+const MAX_MICROS_PER_LINE: u64 = 1_000_000;
 
 /// How the port of a member reacts to a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Listener {
+pub(crate) enum PortState {
     Up,
     Refused,
     Timeout,
     /// No address, no route, or another error that reveals nothing about the port.
+    #[default]
     Unknown,
 }
 
 /// The role that a member reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum ObservedRole {
     /// Not in recovery. Older logs say `master`.
     #[serde(alias = "master")]
     Primary,
     /// In recovery.
     Standby,
     /// The member did not answer.
+    #[default]
     Unknown,
 }
 
 /// One observation of a member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Look {
-    pub(crate) listener: Listener,
-    pub(crate) role: Role,
-    /// The server that answered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberSample {
+    pub(crate) listener: PortState,
+    pub(crate) role: ObservedRole,
+    /// The address of the server that answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) server: Option<IpAddr>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,8 +61,8 @@ pub(crate) struct Look {
 
 /// Consecutive equal observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Run {
-    /// When the first observation began, in microseconds since 1970 by the steady clock.
+pub(crate) struct SampleRun {
+    /// When the first observation began, in microseconds since 1970 by [`clock::now`].
     pub(crate) began: u64,
     /// When the first observation ended.
     pub(crate) first_ended: u64,
@@ -75,19 +75,19 @@ pub(crate) struct Run {
     /// The number of observations.
     pub(crate) looks: u64,
     #[serde(flatten)]
-    pub(crate) seen: Look,
+    pub(crate) seen: MemberSample,
 }
 
-impl Run {
+impl SampleRun {
     /// A run of one observation that ends now.
-    pub(crate) fn ended_now(began: u64, seen: Look) -> Self {
+    pub(crate) fn ended_now(began: u64, seen: MemberSample) -> Self {
         let ended = clock::now();
         Self { began, first_ended: ended, last_began: began, ended, wall: clock::wall(), looks: 1, seen }
     }
 
-    /// The server that answered.
-    pub(crate) fn member(&self) -> Option<Member> {
-        self.seen.server.map(|address| Member { address, port: self.seen.port.unwrap_or_default() })
+    /// The address and port of the server that answered. An unknown port is 0.
+    pub(crate) fn member(&self) -> Option<SocketAddr> {
+        self.seen.server.map(|address| SocketAddr::new(address, self.seen.port.unwrap_or_default()))
     }
 
     /// Merges a later run into this one. Returns false if their observations differ.
@@ -105,18 +105,18 @@ impl Run {
 
 /// All observations of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Observed {
+pub(crate) struct ObservedHost {
     pub(crate) host: String,
     /// Aligns this log's times with those of other logs.
     #[serde(skip)]
     pub(crate) anchor: Anchor,
-    /// In chronological order; adjacent runs differ.
-    pub(crate) runs: Vec<Run>,
+    /// In chronological order. Adjacent runs differ.
+    pub(crate) runs: Vec<SampleRun>,
 }
 
-/// The first line.
+/// The first line of a log.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct ObserverHeader {
     observer: String,
     host: String,
     #[serde(default)]
@@ -127,60 +127,54 @@ struct Head {
 pub(crate) struct Observations {
     pub(crate) host: String,
     pub(crate) path: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<ObserverLogState>,
 }
 
-struct State {
-    lines: Lines,
-    runs: Vec<Run>,
-    pending: Option<Run>,
+struct ObserverLogState {
+    lines: JsonLinesFile,
+    runs: Vec<SampleRun>,
+    pending: Option<SampleRun>,
     ended: bool,
 }
 
 impl Observations {
-    /// Begins a new log in this directory.
-    pub(crate) fn create(
-        directory: &Path,
-        durability: Durability,
-        name: &str,
-        host: &str,
-    ) -> anyhow::Result<Self> {
+    pub(crate) fn create(directory: &Path, durability: SyncPolicy, name: &str, host: &str) -> Result<Self> {
         let path = directory.join(format!("{name}.jsonl"));
-        let head = Head { observer: name.to_owned(), host: host.to_owned(), clock: clock::anchor().clone() };
-        let lines = Lines::create(path.clone(), durability, &head)?;
-        let state = State { lines, runs: Vec::new(), pending: None, ended: false };
+        let clock = clock::anchor().clone();
+        let head = ObserverHeader { observer: name.to_owned(), host: host.to_owned(), clock };
+        let lines = JsonLinesFile::create(path.clone(), durability, &head)?;
+        let state = ObserverLogState { lines, runs: Vec::new(), pending: None, ended: false };
         Ok(Self { host: host.to_owned(), path, state: Mutex::new(state) })
     }
 
     /// Whether `head` is the first line of an observer's log.
-    pub(crate) fn is_one(head: &str) -> bool {
-        serde_json::from_str::<Head>(head).is_ok()
+    pub(crate) fn is_header(head: &str) -> bool {
+        serde_json::from_str::<ObserverHeader>(head).is_ok()
     }
 
-    /// Reads a finished log.
-    pub(crate) fn read(path: &Path) -> anyhow::Result<Observed> {
-        let lines = Lines::read(path)?;
+    pub(crate) fn read(path: &Path) -> Result<ObservedHost> {
+        let lines = JsonLinesFile::read(path)?;
         let (head, rest) = lines.split_first().with_context(|| format!("{} is empty", path.display()))?;
-        let head: Head = serde_json::from_str(head).with_context(|| format!("read {}", path.display()))?;
-        let mut runs: Vec<Run> = Vec::new();
+        let context = || format!("read {}", path.display());
+        let head: ObserverHeader = serde_json::from_str(head).with_context(context)?;
+        let mut runs: Vec<SampleRun> = Vec::new();
         for line in rest {
-            let run: Run = serde_json::from_str(line).with_context(|| format!("read {}", path.display()))?;
+            let run: SampleRun = serde_json::from_str(line).with_context(context)?;
             if !runs.last_mut().is_some_and(|last| last.join(&run)) {
                 runs.push(run);
             }
         }
-        Ok(Observed { host: head.host, anchor: head.clock, runs })
+        Ok(ObservedHost { host: head.host, anchor: head.clock, runs })
     }
 
-    /// Adds an observation.
-    pub(crate) fn add(&self, run: Run) -> anyhow::Result<()> {
+    pub(crate) fn add(&self, run: SampleRun) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
-        let State { lines, runs, pending, .. } = &mut *state;
+        let ObserverLogState { lines, runs, pending, .. } = &mut *state;
         if !runs.last_mut().is_some_and(|last| last.join(&run)) {
             runs.push(run.clone());
         }
         if let Some(before) = pending {
-            if run.ended.saturating_sub(before.began) < LONGEST && before.join(&run) {
+            if run.ended.saturating_sub(before.began) < MAX_MICROS_PER_LINE && before.join(&run) {
                 return Ok(());
             }
             lines.add(before)?;
@@ -190,7 +184,7 @@ impl Observations {
     }
 
     /// Writes the pending run and marks the log as finished.
-    pub(crate) fn finish(&self) -> anyhow::Result<()> {
+    pub(crate) fn finish(&self) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         if let Some(last) = state.pending.take() {
             state.lines.add(&last)?;
@@ -199,18 +193,17 @@ impl Observations {
         state.lines.sync()
     }
 
-    /// Whether the log is finished.
     pub(crate) fn ended(&self) -> bool {
         self.state.lock().is_ok_and(|state| state.ended)
     }
 
-    /// What was seen between these times.
-    pub(crate) fn observed(&self, from: u64, to: u64) -> Observed {
+    /// Returns the runs that overlap this time range.
+    pub(crate) fn observed(&self, from: u64, to: u64) -> ObservedHost {
         let runs = self.state.lock().map_or_else(
             |_| Vec::new(),
             |state| state.runs.iter().filter(|run| run.ended >= from && run.began <= to).cloned().collect(),
         );
-        Observed { host: self.host.clone(), anchor: clock::anchor().clone(), runs }
+        ObservedHost { host: self.host.clone(), anchor: clock::anchor().clone(), runs }
     }
 }
 
@@ -221,20 +214,20 @@ mod tests {
     #[test]
     fn equal_looks_are_one_run_in_memory_and_read_back_as_one() {
         let directory = tempfile::tempdir().unwrap();
-        let log = Observations::create(directory.path(), Durability::Each, "observe_1", "pg-0").unwrap();
-        let look =
-            |listener, role| Look { listener, role, server: None, port: None, timeline: None, code: None };
+        let log = Observations::create(directory.path(), SyncPolicy::Each, "observe_1", "pg-0").unwrap();
+        let look = |listener, role| MemberSample { listener, role, ..MemberSample::default() };
         let looks = [
-            (0, look(Listener::Up, Role::Primary)),
-            (50_000, look(Listener::Up, Role::Primary)),
-            (1_100_000, look(Listener::Up, Role::Primary)),
-            (1_150_000, look(Listener::Refused, Role::Unknown)),
-            (1_200_000, look(Listener::Timeout, Role::Unknown)),
+            (0, look(PortState::Up, ObservedRole::Primary)),
+            (50_000, look(PortState::Up, ObservedRole::Primary)),
+            (1_100_000, look(PortState::Up, ObservedRole::Primary)),
+            (1_150_000, look(PortState::Refused, ObservedRole::Unknown)),
+            (1_200_000, look(PortState::Timeout, ObservedRole::Unknown)),
         ];
         for (began, seen) in looks {
             let ended = began + 1000;
-            log.add(Run { began, first_ended: ended, last_began: began, ended, wall: 7, looks: 1, seen })
-                .unwrap();
+            let run =
+                SampleRun { began, first_ended: ended, last_began: began, ended, wall: 7, looks: 1, seen };
+            log.add(run).unwrap();
         }
         log.finish().unwrap();
         let observed = log.observed(0, u64::MAX);

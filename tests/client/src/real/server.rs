@@ -1,4 +1,4 @@
-//! A PostgreSQL server in a temporary directory, ended with the test.
+//! A PostgreSQL server in a temporary directory, which is stopped when the test ends.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -7,14 +7,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// This timeout is generous because it only has to catch a hang.
-pub(super) const BOUND: Duration = Duration::from_secs(300);
+pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Directories of server programs, separated as in `PATH`. Set when the tests run inside a root file system.
-const VARIABLE: &str = "MATRIARCH_POSTGRES";
+const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// Where to find server programs: those that [`VARIABLE`] names, else the newest that is installed.
+/// Returns the directories that [`SERVERS_VARIABLE`] names, or else that of the newest installed version.
 pub(super) fn programs() -> Vec<PathBuf> {
-    if let Some(directories) = std::env::var_os(VARIABLE) {
+    if let Some(directories) = std::env::var_os(SERVERS_VARIABLE) {
         return std::env::split_paths(&directories).collect();
     }
     let Ok(entries) = std::fs::read_dir("/usr/lib/postgresql") else { return Vec::new() };
@@ -23,14 +23,14 @@ pub(super) fn programs() -> Vec<PathBuf> {
     newest.into_iter().filter(|directory| directory.join("postgres").exists()).collect()
 }
 
-pub(super) struct Server {
+pub(super) struct ThrowawayServer {
     programs: PathBuf,
     directory: tempfile::TempDir,
     pub(super) port: u16,
     child: Child,
 }
 
-impl Server {
+impl ThrowawayServer {
     /// Starts a new server with an `app` role and database.
     pub(super) async fn new(programs: &Path) -> Self {
         let directory = directory();
@@ -109,13 +109,13 @@ impl Server {
                 return;
             }
             let log = || std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-            assert!(start.elapsed() < BOUND, "{sql}: {answer:?}, not {wanted}; {}", log());
+            assert!(start.elapsed() < HANG_TIMEOUT, "{sql}: {answer:?}, not {wanted}; {}", log());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
-impl Drop for Server {
+impl Drop for ThrowawayServer {
     fn drop(&mut self) {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw) {
             // On SIGQUIT the postmaster also terminates all its children.

@@ -2,43 +2,46 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Context;
+use anyhow::{Context, Result};
 use tokio_postgres::Row;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 
-use crate::attempt::{Identity, Workload};
-use crate::session::Session;
-use crate::verdict::appends::Entry;
-use crate::verdict::transfers::{Found, Ledger};
-use crate::workload::{INITIAL, Transfer};
+use crate::attempt::{Workload, WriterIdentity};
+use crate::session::{ClientSession, SqlParameter};
+use crate::verdict::appends::StoredAppend;
+use crate::verdict::transfers::{Ledger, StoredTransfer};
+use crate::workload::{INITIAL_BALANCE, Transfer};
 
 /// Counts a writer's rows by attempt number.
-pub(crate) async fn counted(session: &Session, identity: &Identity) -> anyhow::Result<BTreeMap<i64, i64>> {
+pub(crate) async fn counted(
+    session: &ClientSession,
+    identity: &WriterIdentity,
+) -> Result<BTreeMap<i64, i64>> {
     let suffix = if identity.workload == Workload::Deletes { "_deletes" } else { "" };
     let sql = format!("SELECT n, count(*) FROM {}{suffix} WHERE writer = $1 GROUP BY n", identity.table);
     let rows = query(session, &sql, &[(&identity.writer, Type::TEXT)]).await?;
     rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
 }
 
-/// A writer's transfers.
+/// Reads a writer's transfers by attempt number.
 pub(crate) async fn transfers(
-    session: &Session,
-    identity: &Identity,
-) -> anyhow::Result<BTreeMap<i64, Found>> {
+    session: &ClientSession,
+    identity: &WriterIdentity,
+) -> Result<BTreeMap<i64, StoredTransfer>> {
     let sql = format!(
         "SELECT n, min(source), min(target), min(amount), count(*) FROM {}_transfers WHERE writer = $1 GROUP BY n",
         identity.table
     );
     let rows = query(session, &sql, &[(&identity.writer, Type::TEXT)]).await?;
-    let found = |row: &Row| -> Result<_, tokio_postgres::Error> {
+    let found = |row: &Row| {
         let what = Transfer { source: row.try_get(1)?, target: row.try_get(2)?, amount: row.try_get(3)? };
-        Ok((row.try_get(0)?, Found { what, count: row.try_get(4)? }))
+        Ok((row.try_get(0)?, StoredTransfer { what, count: row.try_get(4)? }))
     };
-    rows.iter().map(|row| Ok(found(row)?)).collect()
+    rows.iter().map(found).collect()
 }
 
-/// All accounts of this table.
-pub(crate) async fn ledger(session: &Session, table: &str) -> anyhow::Result<Ledger> {
+/// Sums up all accounts, and counts those whose balance does not match the transfers.
+pub(crate) async fn ledger(session: &ClientSession, table: &str) -> Result<Ledger> {
     let sql = format!(
         "SELECT count(*), coalesce(sum(balance), 0)::bigint, \
                 count(*) FILTER (WHERE balance <> $1 + coalesce(moved.amount, 0)) \
@@ -48,17 +51,18 @@ pub(crate) async fn ledger(session: &Session, table: &str) -> anyhow::Result<Led
              UNION ALL SELECT target, amount FROM {table}_transfers) AS each GROUP BY id \
          ) AS moved USING (id)"
     );
-    let rows = query(session, &sql, &[(&INITIAL, Type::INT8)]).await?;
+    let rows = query(session, &sql, &[(&INITIAL_BALANCE, Type::INT8)]).await?;
     let row = rows.first().context("no row")?;
     Ok(Ledger { accounts: row.try_get(0)?, sum: row.try_get(1)?, off: row.try_get(2)? })
 }
 
-/// Reads the length of each list by ID, and all appends. `writers` maps a writer's name to the index of its log.
+/// Reads the length of each list by ID, and all appends. `writers` maps a writer's name to the index of its
+/// log.
 pub(crate) async fn lists(
-    session: &Session,
+    session: &ClientSession,
     table: &str,
     writers: &BTreeMap<&str, usize>,
-) -> anyhow::Result<(BTreeMap<i32, i64>, Vec<Entry>)> {
+) -> Result<(BTreeMap<i32, i64>, Vec<StoredAppend>)> {
     // Use one statement to get one snapshot. The full join also returns lists without appends.
     let sql = format!(
         "SELECT l.id, l.length, a.position, a.writer, a.n \
@@ -79,16 +83,12 @@ pub(crate) async fn lists(
             continue;
         };
         let writer = writers.get(writer).copied();
-        entries.push(Entry { list: list.unwrap_or(-1), position, writer, n });
+        entries.push(StoredAppend { list: list.unwrap_or(-1), position, writer, n });
     }
     Ok((lengths, entries))
 }
 
-async fn query(
-    session: &Session,
-    sql: &str,
-    parameters: &[(&(dyn ToSql + Sync), Type)],
-) -> anyhow::Result<Vec<Row>> {
+async fn query(session: &ClientSession, sql: &str, parameters: &[SqlParameter<'_>]) -> Result<Vec<Row>> {
     let answer = session.run(sql, parameters).await;
     answer.map_err(|failure| anyhow::anyhow!("{}", failure.text())).context("read what is there")
 }

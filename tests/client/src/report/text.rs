@@ -1,21 +1,20 @@
-//! A report for people.
+//! Formats a report as plain text.
 
 use std::fmt;
 
-use super::Report;
-use crate::attempt::Mode;
-use crate::observer::observation::{Listener, Role};
-use crate::outcome::Outcome;
+use super::CheckReport;
+use crate::attempt::ConnectionMode;
+use crate::observer::observation::{ObservedRole, PortState};
 
 /// How many runs of each member the text shows. The JSON has all of them.
-const SHOWN: usize = 40;
+const MAX_RUNS_SHOWN: usize = 40;
 
-impl fmt::Display for Report {
+impl fmt::Display for CheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for judged in &self.writers {
             let (summary, verdict) = (&judged.summary, &judged.verdict);
             let identity = &summary.identity;
-            let what = if identity.mode == Mode::Read { "reads" } else { identity.workload.word() };
+            let what = if identity.mode == ConnectionMode::Read { "reads" } else { identity.workload.word() };
             writeln!(
                 f,
                 "{:<32} {what:<9} {:<6} ok {:<6} error {:<4} unknown {:<3} (there {}, not {})  longest gap {} ms",
@@ -39,19 +38,15 @@ impl fmt::Display for Report {
             let (timeline, member) = (reign.timeline, &reign.member);
             writeln!(f, "timeline {timeline}: {member} acknowledged {}", reign.acknowledged)?;
         }
-        self.bands(f)?;
+        self.write_observations(f)?;
         let list = |pairs: Vec<String>| if pairs.is_empty() { "none".to_owned() } else { pairs.join(", ") };
         let gaps = self.longest_gaps.iter().map(|(kind, gap)| format!("{kind} {} ms", gap.ms)).collect();
         let codes = self.sqlstates.iter().map(|(code, count)| format!("{code} × {count}")).collect();
         writeln!(f, "longest gap: {}", list(gaps))?;
         writeln!(f, "failures by SQLSTATE: {}", list(codes))?;
-        writeln!(
-            f,
-            "attempts: {} ok, {} error, {} unknown",
-            self.attempts(Outcome::Ok),
-            self.attempts(Outcome::Error),
-            self.attempts(Outcome::Unknown),
-        )?;
+        let (ok, error) = (self.total(|summary| summary.ok), self.total(|summary| summary.error));
+        let unknown = self.total(|summary| summary.unknown);
+        writeln!(f, "attempts: {ok} ok, {error} error, {unknown} unknown")?;
         for what in &self.unjudged {
             writeln!(f, "not judged: {what}")?;
         }
@@ -67,25 +62,25 @@ impl fmt::Display for Report {
     }
 }
 
-impl Report {
+impl CheckReport {
     /// Prints each member's observations, with times relative to the earliest observation of any member.
-    fn bands(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_observations(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let begin =
             self.observed.iter().filter_map(|observed| observed.runs.first()).map(|run| run.began).min();
         for observed in &self.observed {
             writeln!(f, "{}:", observed.host)?;
-            for run in observed.runs.iter().take(SHOWN) {
+            for run in observed.runs.iter().take(MAX_RUNS_SHOWN) {
                 let ms = |time: u64| time.saturating_sub(begin.unwrap_or(0)) / 1000;
                 let listener = match run.seen.listener {
-                    Listener::Up => "up",
-                    Listener::Refused => "refused",
-                    Listener::Timeout => "time-out",
-                    Listener::Unknown => "unknown",
+                    PortState::Up => "up",
+                    PortState::Refused => "refused",
+                    PortState::Timeout => "time-out",
+                    PortState::Unknown => "unknown",
                 };
                 let role = match run.seen.role {
-                    Role::Primary => "primary",
-                    Role::Standby => "standby",
-                    Role::Unknown => "role unknown",
+                    ObservedRole::Primary => "primary",
+                    ObservedRole::Standby => "standby",
+                    ObservedRole::Unknown => "role unknown",
                 };
                 write!(f, "    {:>8} – {:>8} ms  {listener}, {role}", ms(run.began), ms(run.ended))?;
                 if let Some(timeline) = run.seen.timeline {
@@ -96,7 +91,7 @@ impl Report {
                 }
                 writeln!(f, " ({} looks)", run.looks)?;
             }
-            if let Some(more) = observed.runs.len().checked_sub(SHOWN + 1) {
+            if let Some(more) = observed.runs.len().checked_sub(MAX_RUNS_SHOWN + 1) {
                 writeln!(f, "    … and {} more", more + 1)?;
             }
         }

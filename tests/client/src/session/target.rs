@@ -1,35 +1,34 @@
-//! Where to connect, from the `uri` of an app Secret, read as libpq reads it.
+//! Parses a connection URI, such as the one in an app Secret, and resolves its host.
 //!
-//! Decides the meaning of each parameter with libpq's units (`tcp_user_timeout` in milliseconds, the rest in seconds).
-//! A parameter that is not understood is an error: a test must not pass because a setting was ignored.
+//! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for the other times. An
+//! unknown parameter is an error, so that a test cannot pass because a setting was ignored.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, Result, bail};
 use tokio_postgres::Config;
 use tokio_postgres::config::SslMode;
 
 /// How long a resolved address is cached. The time is short because the addresses of members change.
-const NAME_KEPT: Duration = Duration::from_secs(2);
+const DNS_CACHE_TIME: Duration = Duration::from_secs(2);
 
-/// A parsed URI.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
-    /// Host name, also the name in the certificate.
+pub(crate) struct DatabaseUri {
+    /// The host name, which must also be in the server's certificate.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// Whether TLS is verified.
+    /// Whether to use TLS, which always includes verification.
     pub(crate) verify: bool,
-    /// The file of the certificate authority that the URI names.
+    /// The URI's `sslrootcert`.
     pub(crate) authority: Option<PathBuf>,
     config: Config,
 }
 
-impl Target {
-    pub(crate) fn parse(uri: &str) -> anyhow::Result<Self> {
+impl DatabaseUri {
+    pub(crate) fn parse(uri: &str) -> Result<Self> {
         let rest = uri
             .strip_prefix("postgresql://")
             .or_else(|| uri.strip_prefix("postgres://"))
@@ -42,19 +41,19 @@ impl Target {
         let (host, port) = host_and_port(address)?;
         let mut config = Config::new();
         config
-            .user(decode(user)?)
-            .dbname(decode(database)?)
+            .user(percent_decode(user)?)
+            .dbname(percent_decode(database)?)
             .application_name("matriarch-client")
             .ssl_mode(SslMode::Disable);
         if let Some(password) = password {
-            config.password(decode(password)?);
+            config.password(percent_decode(password)?);
         }
         let mut authority = None;
         let mut verify = false;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) =
                 pair.split_once('=').with_context(|| format!("parameter {pair:?} has no value"))?;
-            let value = decode(value)?;
+            let value = percent_decode(value)?;
             let number = || value.parse::<u64>().with_context(|| format!("{key}={value}"));
             match key {
                 // Verify even with `require`, because this client always has the CA certificate.
@@ -93,7 +92,7 @@ impl Target {
         Ok(Self { host, port: port.unwrap_or(5432), verify, authority, config })
     }
 
-    /// The same database through another host name, or `host:port`.
+    /// Returns a copy with another `host` or `host:port`.
     #[must_use]
     pub(crate) fn through(&self, host: &str) -> Self {
         match host_and_port(host) {
@@ -113,7 +112,6 @@ impl Target {
         self
     }
 
-    /// The user's password, if it is known.
     pub(crate) fn password(&self) -> Option<&[u8]> {
         self.config.get_password()
     }
@@ -126,8 +124,8 @@ impl Target {
     }
 }
 
-/// `host`, `host:port`, `address`, `[address]` or `[address]:port`.
-fn host_and_port(text: &str) -> anyhow::Result<(String, Option<u16>)> {
+/// Parses `host`, `host:port`, `address`, `[address]` or `[address]:port`.
+fn host_and_port(text: &str) -> Result<(String, Option<u16>)> {
     let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, rest)) => (host, rest.strip_prefix(':')),
         None if text.parse::<IpAddr>().is_ok() => (text, None),
@@ -138,7 +136,7 @@ fn host_and_port(text: &str) -> anyhow::Result<(String, Option<u16>)> {
     Ok((host.to_owned(), port))
 }
 
-fn decode(text: &str) -> anyhow::Result<String> {
+fn percent_decode(text: &str) -> Result<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -156,33 +154,32 @@ fn decode(text: &str) -> anyhow::Result<String> {
     String::from_utf8(bytes).context("the URI is not UTF-8")
 }
 
-/// Resolves one name, and remembers the answer for [`NAME_KEPT`], or for ever.
+/// Resolves one name, and caches the address for [`DNS_CACHE_TIME`] or forever.
 #[derive(Debug, Default)]
 pub(crate) struct Resolver {
-    for_ever: bool,
-    known: Mutex<Option<(String, IpAddr, Instant)>>,
+    forever: bool,
+    known: Mutex<Option<(IpAddr, Instant)>>,
 }
 
 impl Resolver {
     /// A resolver that keeps its first successful result.
     pub(crate) fn once() -> Self {
-        Self { for_ever: true, known: Mutex::default() }
+        Self { forever: true, known: Mutex::default() }
     }
 
-    /// A resolver that returns `address` for `host` without a lookup.
-    pub(crate) fn known(host: &str, address: IpAddr) -> Self {
-        Self { for_ever: true, known: Mutex::new(Some((host.to_owned(), address, Instant::now()))) }
+    /// A resolver that returns `address` without a lookup.
+    pub(crate) fn known(address: IpAddr) -> Self {
+        Self { forever: true, known: Mutex::new(Some((address, Instant::now()))) }
     }
 
-    /// The first address of this host.
-    pub(crate) async fn resolve(&self, target: &Target) -> anyhow::Result<IpAddr> {
+    /// Returns the first address of the target's host.
+    pub(crate) async fn resolve(&self, target: &DatabaseUri) -> Result<IpAddr> {
         if let Ok(address) = target.host.parse() {
             return Ok(address);
         }
         if let Ok(known) = self.known.lock()
-            && let Some((host, address, at)) = &*known
-            && *host == target.host
-            && (self.for_ever || at.elapsed() < NAME_KEPT)
+            && let Some((address, at)) = &*known
+            && (self.forever || at.elapsed() < DNS_CACHE_TIME)
         {
             return Ok(*address);
         }
@@ -193,7 +190,7 @@ impl Resolver {
             .with_context(|| format!("{} has no address", target.host))?
             .ip();
         if let Ok(mut known) = self.known.lock() {
-            *known = Some((target.host.clone(), address, Instant::now()));
+            *known = Some((address, Instant::now()));
         }
         Ok(address)
     }
@@ -205,7 +202,7 @@ mod tests {
 
     #[test]
     fn reads_what_an_app_secret_holds() {
-        let target = Target::parse(
+        let target = DatabaseUri::parse(
             "postgresql://app:s%40cret@pg-pgwrite.shop.svc:5432/app?sslmode=verify-full&connect_timeout=2\
              &keepalives_idle=2&tcp_user_timeout=3000",
         )
@@ -221,7 +218,8 @@ mod tests {
 
     #[test]
     fn reads_what_a_person_types() {
-        let target = Target::parse("postgres://me@[::1]/db?sslrootcert=/ca.pem&sslmode=require").unwrap();
+        let target =
+            DatabaseUri::parse("postgres://me@[::1]/db?sslrootcert=/ca.pem&sslmode=require").unwrap();
         assert_eq!((target.host.as_str(), target.port, target.verify), ("::1", 5432, true));
         assert_eq!(target.authority.as_deref(), Some(std::path::Path::new("/ca.pem")));
         assert_eq!(target.config.get_password(), None);
@@ -241,7 +239,7 @@ mod tests {
             "postgresql://a:b@/d",
             "postgresql://a:%zz@c/d",
         ] {
-            assert!(Target::parse(uri).is_err(), "{uri}");
+            assert!(DatabaseUri::parse(uri).is_err(), "{uri}");
         }
     }
 }

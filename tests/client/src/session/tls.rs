@@ -1,6 +1,6 @@
-//! TLS for tokio-postgres by rustls: the certificate and the host name are verified, always (`verify-full`).
+//! Connects tokio-postgres to rustls. The certificate and the host name are always verified, as with
+//! `verify-full`.
 
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -16,32 +16,32 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The CA certificates in a PEM file. As in libpq, each connection rereads it, because a mounted Secret can change.
+/// The CA certificates in a PEM file. As in libpq, each connection rereads it, because a mounted Secret can
+/// change.
 #[derive(Clone)]
-pub(crate) struct Roots {
+pub(crate) struct CaFile {
     file: PathBuf,
 }
 
-impl Roots {
+impl CaFile {
     /// Trusts only the certificates in this file. Fails if it contains none.
     pub(crate) fn of(file: &Path) -> anyhow::Result<Self> {
-        Verified::with_roots(file)?;
+        VerifyingConnector::with_roots(file)?;
         Ok(Self { file: file.to_owned() })
     }
 
     /// Rereads the file for a new connection.
-    pub(crate) fn now(&self) -> anyhow::Result<Verified> {
-        Verified::with_roots(&self.file)
+    pub(crate) fn reload(&self) -> anyhow::Result<VerifyingConnector> {
+        VerifyingConnector::with_roots(&self.file)
     }
 }
 
-/// Makes verified connections.
 #[derive(Clone)]
-pub(crate) struct Verified {
+pub(crate) struct VerifyingConnector {
     config: Arc<ClientConfig>,
 }
 
-impl Verified {
+impl VerifyingConnector {
     fn with_roots(file: &Path) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_file_iter(file)
@@ -61,11 +61,11 @@ impl Verified {
     }
 }
 
-impl<S> MakeTlsConnect<S> for Verified
+impl<S> MakeTlsConnect<S> for VerifyingConnector
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Stream = Stream<S>;
+    type Stream = EncryptedStream<S>;
     type TlsConnect = Handshake;
     type Error = rustls_pki_types::InvalidDnsNameError;
 
@@ -84,25 +84,25 @@ impl<S> TlsConnect<S> for Handshake
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Stream = Stream<S>;
+    type Stream = EncryptedStream<S>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream<S>>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<EncryptedStream<S>>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        Box::pin(async move { self.connector.connect(self.name, stream).await.map(Box::new).map(Stream) })
+        let handshake = self.connector.connect(self.name, stream);
+        Box::pin(async move { Ok(EncryptedStream(Box::new(handshake.await?))) })
     }
 }
 
-/// An encrypted connection.
-pub(crate) struct Stream<S>(Box<TlsStream<S>>);
+pub(crate) struct EncryptedStream<S>(Box<TlsStream<S>>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> tokio_postgres::tls::TlsStream for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> tokio_postgres::tls::TlsStream for EncryptedStream<S> {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for EncryptedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -112,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for EncryptedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut *self.0).poll_write(cx, buf)
     }

@@ -1,19 +1,19 @@
-//! Checks lists. Every position must hold exactly one append, and an acknowledged append must be at the acknowledged
-//! position. If append A was acknowledged before B began, A must precede B.
+//! Checks lists. Every position must hold exactly one append, and an acknowledged append must be at the
+//! acknowledged position. If append A was acknowledged before B began, A must precede B.
 //!
-//! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take effect at
-//! any time after it began, so it can be too early but never too late.
+//! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take
+//! effect at any time after it began, so it can be too early but never too late.
 
 use std::collections::BTreeMap;
 
 use super::Verdict;
-use crate::journal::Log;
-use crate::outcome::Outcome;
+use crate::journal::WriterLog;
+use crate::outcome::AttemptOutcome;
 use crate::workload;
 
 /// An append that was found in the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Entry {
+pub(crate) struct StoredAppend {
     pub(crate) list: i32,
     /// Counted from 1.
     pub(crate) position: i64,
@@ -27,24 +27,24 @@ pub(crate) struct Entry {
 ///
 /// Times of different logs are compared only where they are more than `skew` microseconds apart.
 pub(crate) fn compare(
-    logs: &[&Log],
+    logs: &[&WriterLog],
     lengths: &BTreeMap<i32, i64>,
-    mut entries: Vec<Entry>,
+    mut entries: Vec<StoredAppend>,
     skew: u64,
 ) -> Vec<Verdict> {
     entries.sort_unstable();
-    let holes = holes(lengths, &entries);
+    let holes = count_holes(lengths, &entries);
     let mut verdicts: Vec<Verdict> =
-        logs.iter().enumerate().map(|(writer, log)| one(writer, log, &entries)).collect();
-    order(logs, &entries, skew, &mut verdicts);
+        logs.iter().enumerate().map(|(writer, log)| compare_log(writer, log, &entries)).collect();
+    find_reordered(logs, &entries, skew, &mut verdicts);
     for verdict in &mut verdicts {
         verdict.holes = holes;
     }
     verdicts
 }
 
-fn one(writer: usize, log: &Log, entries: &[Entry]) -> Verdict {
-    let mut places: BTreeMap<i64, Vec<Entry>> = BTreeMap::new();
+fn compare_log(writer: usize, log: &WriterLog, entries: &[StoredAppend]) -> Verdict {
+    let mut places: BTreeMap<i64, Vec<StoredAppend>> = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.writer == Some(writer)) {
         places.entry(entry.n).or_default().push(*entry);
     }
@@ -65,7 +65,7 @@ fn one(writer: usize, log: &Log, entries: &[Entry]) -> Verdict {
     verdict
 }
 
-fn holes(lengths: &BTreeMap<i32, i64>, entries: &[Entry]) -> u64 {
+fn count_holes(lengths: &BTreeMap<i32, i64>, entries: &[StoredAppend]) -> u64 {
     let mut there: BTreeMap<(i32, i64), u64> = BTreeMap::new();
     for entry in entries {
         *there.entry((entry.list, entry.position)).or_default() += 1;
@@ -82,13 +82,14 @@ fn holes(lengths: &BTreeMap<i32, i64>, entries: &[Entry]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Finds reordered appends. Walks each list backwards, tracking the earliest acknowledgement of the later entries.
-fn order(logs: &[&Log], entries: &[Entry], skew: u64, verdicts: &mut [Verdict]) {
+/// Finds reordered appends. Walks each list backward, tracking the earliest acknowledgment of the later
+/// entries.
+fn find_reordered(logs: &[&WriterLog], entries: &[StoredAppend], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()
         .map(|log| {
-            let told = |outcome, ended| (outcome == Outcome::Ok).then_some(ended);
-            log.attempts.iter().map(|a| (a.n, (a.began, told(a.outcome, a.ended)))).collect()
+            let acknowledged_at = |outcome, ended| (outcome == AttemptOutcome::Ok).then_some(ended);
+            log.attempts.iter().map(|a| (a.n, (a.began, acknowledged_at(a.outcome, a.ended)))).collect()
         })
         .collect();
     let mut list = None;
@@ -99,7 +100,9 @@ fn order(logs: &[&Log], entries: &[Entry], skew: u64, verdicts: &mut [Verdict]) 
             later.clear();
         }
         let Some(writer) = entry.writer else { continue };
-        let Some(&(began, told)) = times.get(writer).and_then(|times| times.get(&entry.n)) else { continue };
+        let Some(&(began, acknowledged_at)) = times.get(writer).and_then(|times| times.get(&entry.n)) else {
+            continue;
+        };
         let overtaken = later
             .iter()
             .any(|(&other, &ended)| began > if other == writer { ended } else { ended.saturating_add(skew) });
@@ -107,7 +110,7 @@ fn order(logs: &[&Log], entries: &[Entry], skew: u64, verdicts: &mut [Verdict]) 
             verdict.reordered += 1;
             verdict.note("before one that was acknowledged first", entry.n);
         }
-        if let Some(ended) = told {
+        if let Some(ended) = acknowledged_at {
             later.entry(writer).and_modify(|first| *first = ended.min(*first)).or_insert(ended);
         }
     }
@@ -117,27 +120,23 @@ fn order(logs: &[&Log], entries: &[Entry], skew: u64, verdicts: &mut [Verdict]) 
 mod tests {
     use super::super::examples::{attempt, log};
     use super::*;
-    use crate::attempt::Attempt;
+    use crate::attempt::LoggedAttempt;
 
-    fn appended(n: i64, at: u64, position: i64) -> Attempt {
-        Attempt { position: Some(position), ..attempt(n, Outcome::Ok, at) }
+    fn appended(n: i64, at: u64, position: i64) -> LoggedAttempt {
+        LoggedAttempt { position: Some(position), ..attempt(n, AttemptOutcome::Ok, at) }
     }
 
-    fn entry(writer: usize, n: i64, position: i64) -> Entry {
-        Entry { list: 0, position, writer: Some(writer), n }
+    fn entry(writer: usize, n: i64, position: i64) -> StoredAppend {
+        StoredAppend { list: 0, position, writer: Some(writer), n }
     }
 
     fn lengths(length: i64) -> BTreeMap<i32, i64> {
         BTreeMap::from([(0, length)])
     }
 
-    fn violations(verdict: &Verdict) -> Vec<(&'static str, u64)> {
-        verdict.violations()
-    }
-
     #[test]
-    fn a_contiguous_history_in_order_is_clean_and_doubt_may_come_late() {
-        let one = log([appended(1, 0, 1), attempt(2, Outcome::Unknown, 1), appended(3, 2, 3)]);
+    fn an_ordered_history_is_clean_and_an_unknown_append_may_come_late() {
+        let one = log([appended(1, 0, 1), attempt(2, AttemptOutcome::Unknown, 1), appended(3, 2, 3)]);
         let other = log([appended(1, 1, 2)]);
         let entries = vec![entry(0, 1, 1), entry(1, 1, 2), entry(0, 3, 3), entry(0, 2, 4)];
         for verdict in compare(&[&one, &other], &lengths(4), entries, 0) {
@@ -151,7 +150,7 @@ mod tests {
         let other = log([appended(1, 5, 2)]);
         let entries = vec![entry(0, 1, 1), entry(1, 1, 2)];
         let verdicts = compare(&[&one, &other], &lengths(2), entries, 0);
-        assert_eq!(violations(&verdicts[0]), [("acknowledged and lost", 1)]);
+        assert_eq!(verdicts[0].violations(), [("acknowledged and lost", 1)]);
         assert!(verdicts[1].is_clean());
     }
 
@@ -159,24 +158,24 @@ mod tests {
     fn an_append_that_is_there_twice_is_duplicated() {
         let one = log([appended(1, 0, 1)]);
         let verdicts = compare(&[&one], &lengths(2), vec![entry(0, 1, 1), entry(0, 1, 2)], 0);
-        assert_eq!(violations(&verdicts[0]), [("duplicated", 1)]);
+        assert_eq!(verdicts[0].violations(), [("duplicated", 1)]);
     }
 
     #[test]
     fn an_append_at_another_place_than_acknowledged_is_seen() {
-        let one = log([appended(1, 0, 2), attempt(2, Outcome::Unknown, 0)]);
+        let one = log([appended(1, 0, 2), attempt(2, AttemptOutcome::Unknown, 0)]);
         let verdicts = compare(&[&one], &lengths(2), vec![entry(0, 1, 1), entry(0, 2, 2)], 0);
-        assert_eq!(violations(&verdicts[0]), [("at another place than acknowledged", 1)]);
+        assert_eq!(verdicts[0].violations(), [("at another place than acknowledged", 1)]);
     }
 
     #[test]
     fn a_history_with_a_hole_or_two_in_one_place_is_seen() {
         let one = log([appended(1, 0, 1), appended(2, 1, 3)]);
         let gap = compare(&[&one], &lengths(3), vec![entry(0, 1, 1), entry(0, 2, 3)], 0);
-        assert_eq!(violations(&gap[0]), [("places of lists with none or several", 1)]);
+        assert_eq!(gap[0].violations(), [("places of lists with none or several", 1)]);
         let two = log([appended(1, 0, 1), appended(2, 1, 1)]);
         let twice = compare(&[&two], &lengths(1), vec![entry(0, 1, 1), entry(0, 2, 1)], 0);
-        assert!(violations(&twice[0]).contains(&("places of lists with none or several", 1)));
+        assert!(twice[0].violations().contains(&("places of lists with none or several", 1)));
         let short = compare(&[&one], &lengths(2), vec![entry(0, 1, 1), entry(0, 2, 3)], 0);
         assert_eq!(short[0].holes, 2, "one place beyond the length, one empty");
     }
@@ -185,7 +184,7 @@ mod tests {
     fn a_client_whose_later_append_comes_first_is_out_of_order() {
         let one = log([appended(1, 0, 2), appended(2, 1, 1)]);
         let verdicts = compare(&[&one], &lengths(2), vec![entry(0, 2, 1), entry(0, 1, 2)], 5_000_000);
-        assert_eq!(violations(&verdicts[0]), [("out of order", 1)]);
+        assert_eq!(verdicts[0].violations(), [("out of order", 1)]);
     }
 
     #[test]
@@ -194,18 +193,16 @@ mod tests {
         let other = log([appended(1, 100, 1)]);
         let entries = || vec![entry(1, 1, 1), entry(0, 1, 2)];
         let verdicts = compare(&[&one, &other], &lengths(2), entries(), 0);
-        assert_eq!(violations(&verdicts[1]), [("out of order", 1)]);
+        assert_eq!(verdicts[1].violations(), [("out of order", 1)]);
         assert!(compare(&[&one, &other], &lengths(2), entries(), 200_000)[1].is_clean());
     }
 
     #[test]
     fn an_append_in_another_list_is_seen() {
         let one = log([appended(1, 0, 1)]);
-        let stray = Entry { list: 1, ..entry(0, 1, 1) };
+        let stray = StoredAppend { list: 1, ..entry(0, 1, 1) };
         let lengths = BTreeMap::from([(0, 0), (1, 1)]);
-        assert_eq!(
-            violations(&compare(&[&one], &lengths, vec![stray], 0)[0]),
-            [("there though nobody asked for it", 1)]
-        );
+        let verdicts = compare(&[&one], &lengths, vec![stray], 0);
+        assert_eq!(verdicts[0].violations(), [("there though nobody asked for it", 1)]);
     }
 }

@@ -5,32 +5,32 @@
 use std::collections::BTreeMap;
 
 use super::Verdict;
-use crate::attempt::Attempt;
-use crate::outcome::Outcome;
+use crate::attempt::LoggedAttempt;
+use crate::outcome::AttemptOutcome;
 use crate::workload::KEPT_FOR;
 
 /// Compares a log with the database. `rows` maps attempt numbers to counts.
-pub(crate) fn compare(attempts: &[Attempt], rows: &BTreeMap<i64, i64>) -> Verdict {
+pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
-    let outcomes: BTreeMap<i64, Outcome> =
-        attempts.iter().map(|attempt| (attempt.n, attempt.outcome)).collect();
-    let in_flight = outcomes.keys().next_back().map_or(1, |last| last + 1);
+    let (outcomes, in_flight) = super::outcomes_by_number(attempts);
     for (&n, &outcome) in &outcomes {
-        let there = rows.contains_key(&n);
+        let present = rows.contains_key(&n);
         let deleted = outcomes.get(&(n + KEPT_FOR)).copied();
         // The attempt that was in flight when the log ended may have deleted the row.
-        let may_be_deleted = deleted == Some(Outcome::Unknown) || n + KEPT_FOR == in_flight;
+        let may_be_deleted = deleted == Some(AttemptOutcome::Unknown) || n + KEPT_FOR == in_flight;
         match (outcome, deleted) {
-            (Outcome::Error, _) if there => verdict.note_phantom(true, "phantom (refused)", n),
-            (_, Some(Outcome::Ok)) if there => verdict.note_phantom(true, "back after its deletion", n),
-            (Outcome::Ok, Some(Outcome::Error) | None) if !there && !may_be_deleted => {
+            (AttemptOutcome::Error, _) if present => verdict.note_phantom(true, "phantom (refused)", n),
+            (_, Some(AttemptOutcome::Ok)) if present => {
+                verdict.note_phantom(true, "back after its deletion", n);
+            }
+            (AttemptOutcome::Ok, Some(AttemptOutcome::Error) | None) if !present && !may_be_deleted => {
                 verdict.lost += 1;
                 verdict.note("lost", n);
             }
-            (Outcome::Ok, _) => verdict.found += 1,
-            (Outcome::Unknown, _) if there => verdict.unknown_present += 1,
-            (Outcome::Unknown, _) => verdict.unknown_absent += 1,
-            (Outcome::Error, _) => {}
+            (AttemptOutcome::Ok, _) => verdict.found += 1,
+            (AttemptOutcome::Unknown, _) if present => verdict.unknown_present += 1,
+            (AttemptOutcome::Unknown, _) => verdict.unknown_absent += 1,
+            (AttemptOutcome::Error, _) => {}
         }
     }
     verdict.note_rows(rows, &outcomes, in_flight);
@@ -42,10 +42,10 @@ mod tests {
     use super::super::examples::attempt;
     use super::*;
 
-    /// Returns `count` attempts, all acknowledged except those in `but`.
-    fn attempts(count: i64, but: &[(i64, Outcome)]) -> Vec<Attempt> {
-        let outcome =
-            |n| but.iter().find(|(other, _)| *other == n).map_or(Outcome::Ok, |(_, outcome)| *outcome);
+    /// Returns `count` attempts, which are acknowledged unless `exceptions` gives another outcome.
+    fn attempts(count: i64, exceptions: &[(i64, AttemptOutcome)]) -> Vec<LoggedAttempt> {
+        let exceptions: BTreeMap<_, _> = exceptions.iter().copied().collect();
+        let outcome = |n| exceptions.get(&n).copied().unwrap_or(AttemptOutcome::Ok);
         (1..=count).map(|n| attempt(n, outcome(n), n.unsigned_abs())).collect()
     }
 
@@ -54,9 +54,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_ten_are_there_and_doubt_leaves_either() {
+    fn only_the_last_ten_rows_remain_and_an_unknown_attempt_allows_both_results() {
         assert!(compare(&attempts(25, &[]), &rows(16..=25)).is_clean());
-        let doubtful = attempts(25, &[(21, Outcome::Unknown)]);
+        let doubtful = attempts(25, &[(21, AttemptOutcome::Unknown)]);
         assert!(compare(&doubtful, &rows(16..=25)).is_clean(), "it took effect");
         let without = rows([11].into_iter().chain(16..=20).chain(22..=25));
         assert!(compare(&doubtful, &without).is_clean(), "it took none");
@@ -72,12 +72,10 @@ mod tests {
 
     #[test]
     fn a_row_whose_deletion_was_refused_must_be_there() {
-        let refused = attempts(25, &[(21, Outcome::Error)]);
-        let there = rows([11].into_iter().chain(16..=20).chain(22..=25));
-        assert!(compare(&refused, &there).is_clean());
-        assert_eq!(
-            compare(&refused, &rows((16..=20).chain(22..=25))).violations(),
-            [("acknowledged and lost", 1)]
-        );
+        let refused = attempts(25, &[(21, AttemptOutcome::Error)]);
+        let present = rows([11].into_iter().chain(16..=20).chain(22..=25));
+        assert!(compare(&refused, &present).is_clean());
+        let missing = rows((16..=20).chain(22..=25));
+        assert_eq!(compare(&refused, &missing).violations(), [("acknowledged and lost", 1)]);
     }
 }

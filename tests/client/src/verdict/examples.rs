@@ -1,13 +1,13 @@
-//! Logs for the tests of verdicts.
+//! Builds attempts and logs for unit tests.
 
-use crate::attempt::{Attempt, Identity, Mode, Workload};
+use crate::attempt::{ConnectionMode, LoggedAttempt, Workload, WriterIdentity};
 use crate::clock::Anchor;
-use crate::journal::Log;
-use crate::outcome::Outcome;
+use crate::journal::WriterLog;
+use crate::outcome::AttemptOutcome;
 
 /// An attempt that began at millisecond `at` and took 0.5 ms.
-pub(crate) fn attempt(n: i64, outcome: Outcome, at: u64) -> Attempt {
-    Attempt {
+pub(crate) fn attempt(n: i64, outcome: AttemptOutcome, at: u64) -> LoggedAttempt {
+    LoggedAttempt {
         n,
         outcome,
         began: at * 1000,
@@ -24,24 +24,23 @@ pub(crate) fn attempt(n: i64, outcome: Outcome, at: u64) -> Attempt {
 }
 
 /// An attempt that `member` acknowledged on `timeline`.
-pub(crate) fn acknowledged(n: i64, at: u64, member: u8, timeline: u32) -> Attempt {
-    Attempt {
+pub(crate) fn acknowledged(n: i64, at: u64, member: u8, timeline: u32) -> LoggedAttempt {
+    LoggedAttempt {
         server: Some([10, 0, 0, member].into()),
         port: Some(5432),
         timeline: Some(timeline),
-        ..attempt(n, Outcome::Ok, at)
+        ..attempt(n, AttemptOutcome::Ok, at)
     }
 }
 
-/// A log of these attempts.
-pub(crate) fn log(attempts: impl Into<Vec<Attempt>>) -> Log {
-    let identity = Identity {
+pub(crate) fn log(attempts: impl Into<Vec<LoggedAttempt>>) -> WriterLog {
+    let identity = WriterIdentity {
         writer: "w".into(),
-        mode: Mode::Kept,
+        mode: ConnectionMode::Kept,
         host: "h".into(),
         table: "t".into(),
         workload: Workload::Rows,
         size: 1,
     };
-    Log { identity, anchor: Anchor::default(), attempts: attempts.into() }
+    WriterLog { identity, anchor: Anchor::default(), attempts: attempts.into() }
 }

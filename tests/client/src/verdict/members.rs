@@ -1,27 +1,28 @@
-//! Checks that two members never acknowledge writes at once, and that none does after it was superseded.
+//! Checks that two members never acknowledge writes at once, and that no member does so after it was
+//! superseded.
 //!
-//! Every promotion starts a new timeline, so a timeline stands for a term. An acknowledged attempt is stale if it
-//! *began* after another member had acknowledged on a later timeline. Two members acknowledged at once if their
-//! acknowledgements on one timeline interleave. An acknowledgement without a server or timeline proves nothing and is
-//! counted as unjudged.
+//! Every promotion starts a new timeline, so a timeline identifies the term of one primary. An acknowledged
+//! attempt is stale if it *began* after another member had acknowledged on a later timeline. Two members
+//! acknowledged at once if their acknowledgments on one timeline interleave. An acknowledgment without a
+//! server or timeline proves nothing and is counted as unjudged.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use serde::Serialize;
 
 use super::Verdict;
-use crate::attempt::{Member, Mode};
-use crate::journal::Log;
-use crate::outcome::Outcome;
+use crate::attempt::ConnectionMode;
+use crate::journal::WriterLog;
+use crate::outcome::AttemptOutcome;
 
 /// The period in which a member was certainly active.
 ///
-/// Each event happened somewhere within a request, so the period runs from the earliest end to the latest beginning.
+/// Each event happened somewhere within a request, so the period runs from the earliest end to the latest
+/// beginning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
-    /// The earliest end.
     pub(crate) first_ended: u64,
-    /// The latest beginning.
     pub(crate) last_began: u64,
     /// The number of events.
     pub(crate) count: u64,
@@ -39,7 +40,8 @@ impl Span {
         self.count += other.count;
     }
 
-    /// The microseconds for which both spans certainly overlap, or `None` if one may have ended before the other began.
+    /// The microseconds for which both spans certainly overlap, or `None` if one may have ended before the
+    /// other began.
     pub(crate) fn overlap(&self, other: &Self, skew: u64) -> Option<u64> {
         let begin = self.first_ended.max(other.first_ended);
         let end = self.last_began.min(other.last_began);
@@ -49,14 +51,14 @@ impl Span {
     }
 }
 
-/// One member's acknowledgements on one timeline.
+/// One member's acknowledgments on one timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Reign {
     pub(crate) timeline: u32,
     pub(crate) member: String,
-    /// How many attempts it acknowledged.
+    /// The number of acknowledged attempts.
     pub(crate) acknowledged: u64,
-    /// When the first acknowledgement arrived, in microseconds since 1970.
+    /// When the first acknowledgment arrived, in microseconds since 1970.
     pub(crate) first_ended: u64,
     /// When the last acknowledged attempt began.
     pub(crate) last_began: u64,
@@ -65,24 +67,26 @@ pub(crate) struct Reign {
 /// The members that acknowledged writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Members {
-    /// By timeline and member.
+    /// Sorted by timeline and member.
     pub(crate) reigns: Vec<Reign>,
     /// Pairs of members that acknowledged on one timeline at once.
     pub(crate) at_once: Vec<String>,
-    /// Acknowledgements whose server or timeline nobody knows.
+    /// The number of acknowledgments whose server or timeline is unknown.
     pub(crate) unjudged: u64,
 }
 
-type Spans = BTreeMap<u32, BTreeMap<Member, Span>>;
+type Spans = BTreeMap<u32, BTreeMap<SocketAddr, Span>>;
 
-/// Checks all logs together, and counts each stale acknowledgement in the verdict of its log.
+/// Checks all logs together, and counts each stale acknowledgment in the verdict of its log.
 ///
 /// Times of different logs are compared only where they are more than `skew` microseconds apart.
-pub(crate) fn judge(logs: &[&Log], skew: u64, verdicts: &mut [Verdict]) -> Members {
+pub(crate) fn judge(logs: &[&WriterLog], skew: u64, verdicts: &mut [Verdict]) -> Members {
     let mut members = Members::default();
     let mut spans = Spans::new();
-    for attempt in logs.iter().filter(|log| log.identity.mode != Mode::Read).flat_map(|log| &log.attempts) {
-        if attempt.outcome != Outcome::Ok {
+    for attempt in
+        logs.iter().filter(|log| log.identity.mode != ConnectionMode::Read).flat_map(|log| &log.attempts)
+    {
+        if attempt.outcome != AttemptOutcome::Ok {
             continue;
         }
         let (Some(member), Some(timeline)) = (attempt.member(), attempt.timeline) else {
@@ -95,7 +99,7 @@ pub(crate) fn judge(logs: &[&Log], skew: u64, verdicts: &mut [Verdict]) -> Membe
     }
     let superseded = superseded(&spans);
     for (log, verdict) in logs.iter().zip(verdicts) {
-        stale(log, &superseded, skew, verdict);
+        count_stale(log, &superseded, skew, verdict);
     }
     members.at_once = at_once(&spans, skew);
     for (timeline, reigns) in &spans {
@@ -110,7 +114,7 @@ pub(crate) fn judge(logs: &[&Log], skew: u64, verdicts: &mut [Verdict]) -> Membe
     members
 }
 
-/// For each timeline, when the first acknowledgement on a later one arrived.
+/// Returns for each timeline when the first acknowledgment on a later timeline arrived.
 fn superseded(spans: &Spans) -> BTreeMap<u32, u64> {
     let mut first = u64::MAX;
     let mut at = BTreeMap::new();
@@ -121,8 +125,8 @@ fn superseded(spans: &Spans) -> BTreeMap<u32, u64> {
     at
 }
 
-fn stale(log: &Log, superseded: &BTreeMap<u32, u64>, skew: u64, verdict: &mut Verdict) {
-    for attempt in log.attempts.iter().filter(|attempt| attempt.outcome == Outcome::Ok) {
+fn count_stale(log: &WriterLog, superseded: &BTreeMap<u32, u64>, skew: u64, verdict: &mut Verdict) {
+    for attempt in log.attempts.iter().filter(|attempt| attempt.outcome == AttemptOutcome::Ok) {
         let Some(&since) = attempt.timeline.and_then(|timeline| superseded.get(&timeline)) else { continue };
         if attempt.server.is_some() && attempt.began > since.saturating_add(skew) {
             verdict.stale += 1;
@@ -152,7 +156,7 @@ mod tests {
     use super::super::examples::{acknowledged, attempt, log};
     use super::*;
 
-    fn judged(logs: &[&Log], skew: u64) -> (Members, Vec<Verdict>) {
+    fn judged(logs: &[&WriterLog], skew: u64) -> (Members, Vec<Verdict>) {
         let mut verdicts = vec![Verdict::default(); logs.len()];
         let members = judge(logs, skew, &mut verdicts);
         (members, verdicts)
@@ -163,11 +167,11 @@ mod tests {
         let one = log([
             acknowledged(1, 0, 1, 1),
             acknowledged(2, 10, 2, 2),
-            attempt(3, Outcome::Error, 20),
+            attempt(3, AttemptOutcome::Error, 20),
             acknowledged(4, 30, 1, 3),
         ]);
         // This attempt began before the other member acknowledged, so it may have been committed before that.
-        let slow = log([crate::attempt::Attempt { ended: 12_000, ..acknowledged(1, 9, 1, 1) }]);
+        let slow = log([crate::attempt::LoggedAttempt { ended: 12_000, ..acknowledged(1, 9, 1, 1) }]);
         let (members, verdicts) = judged(&[&one, &slow], 0);
         assert!(
             members.at_once.is_empty() && verdicts.iter().all(Verdict::is_clean),
@@ -201,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_say_who_it_is_is_not_judged() {
-        let (members, verdicts) = judged(&[&log([attempt(1, Outcome::Ok, 0)])], 0);
+    fn an_acknowledgment_without_a_server_is_unjudged() {
+        let (members, verdicts) = judged(&[&log([attempt(1, AttemptOutcome::Ok, 0)])], 0);
         assert_eq!((members.unjudged, members.reigns.len()), (1, 0));
         assert!(verdicts[0].is_clean());
     }

@@ -1,16 +1,16 @@
 //! Searches the observations for two members that were out of recovery at once.
 //!
-//! On the same timeline this is a violation, because a promotion always starts a new one. On different timelines it is
-//! only reported: an isolated member stays out of recovery until it is fenced, and is harmless as long as it
-//! acknowledges nothing. [`super::members`] checks the acknowledgements.
+//! On the same timeline this is a violation, because a promotion always starts a new one. On different
+//! timelines it is only reported: an isolated member stays out of recovery until it is fenced, and is
+//! harmless as long as it acknowledges nothing. [`super::members`] checks the acknowledgments.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use serde::Serialize;
 
 use super::members::{self, Span};
-use crate::attempt::Member;
-use crate::observer::observation::{Observed, Role};
+use crate::observer::observation::{ObservedHost, ObservedRole};
 
 /// Overlaps between the observed primaries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -21,16 +21,16 @@ pub(crate) struct Primaries {
     pub(crate) two_ms: u64,
 }
 
-/// Judges what all observers saw.
+/// Checks the logs of all observers together.
 ///
 /// Times of different observers are compared only where they are more than `skew` microseconds apart.
-pub(crate) fn judge(observed: &[Observed], skew: u64) -> Primaries {
-    let mut by_timeline: BTreeMap<u32, BTreeMap<Member, Span>> = BTreeMap::new();
-    let mut stretches: Vec<(Member, u64, u64)> = Vec::new();
+pub(crate) fn judge(observed: &[ObservedHost], skew: u64) -> Primaries {
+    let mut by_timeline: BTreeMap<u32, BTreeMap<SocketAddr, Span>> = BTreeMap::new();
+    let mut intervals: Vec<(SocketAddr, u64, u64)> = Vec::new();
     for run in observed.iter().flat_map(|observed| &observed.runs) {
-        let (Role::Primary, Some(member)) = (run.seen.role, run.member()) else { continue };
+        let (ObservedRole::Primary, Some(member)) = (run.seen.role, run.member()) else { continue };
         if run.first_ended.saturating_add(skew) < run.last_began {
-            stretches.push((member, run.first_ended, run.last_began));
+            intervals.push((member, run.first_ended, run.last_began));
         }
         if let Some(timeline) = run.seen.timeline {
             let span = Span { first_ended: run.first_ended, last_began: run.last_began, count: run.looks };
@@ -38,18 +38,18 @@ pub(crate) fn judge(observed: &[Observed], skew: u64) -> Primaries {
             reigns.entry(member).and_modify(|known| known.add(span)).or_insert(span);
         }
     }
-    Primaries { at_once: members::at_once(&by_timeline, skew), two_ms: two(&stretches) / 1000 }
+    Primaries { at_once: members::at_once(&by_timeline, skew), two_ms: overlap_micros(&intervals) / 1000 }
 }
 
 /// The microseconds during which the intervals of at least two members overlap.
-fn two(stretches: &[(Member, u64, u64)]) -> u64 {
-    let mut edges: Vec<(u64, bool, Member)> = Vec::new();
-    for (member, from, to) in stretches {
+fn overlap_micros(intervals: &[(SocketAddr, u64, u64)]) -> u64 {
+    let mut edges: Vec<(u64, bool, SocketAddr)> = Vec::new();
+    for (member, from, to) in intervals {
         edges.push((*from, true, *member));
         edges.push((*to, false, *member));
     }
     edges.sort_unstable();
-    let mut open: BTreeMap<Member, u64> = BTreeMap::new();
+    let mut open: BTreeMap<SocketAddr, u64> = BTreeMap::new();
     let (mut total, mut last) = (0, 0);
     for (at, begins, member) in edges {
         if open.len() > 1 {
@@ -66,18 +66,19 @@ fn two(stretches: &[(Member, u64, u64)]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observer::observation::{Listener, Look, Run};
+    use crate::clock::Anchor;
+    use crate::observer::observation::{MemberSample, PortState, SampleRun};
 
-    fn seen(member: u8, timeline: u32, from: u64, to: u64) -> Observed {
-        let look = Look {
-            listener: Listener::Up,
-            role: Role::Primary,
+    fn seen(member: u8, timeline: u32, from: u64, to: u64) -> ObservedHost {
+        let look = MemberSample {
+            listener: PortState::Up,
+            role: ObservedRole::Primary,
             server: Some([10, 0, 0, member].into()),
             port: Some(5432),
             timeline: Some(timeline),
             code: None,
         };
-        let run = Run {
+        let run = SampleRun {
             began: from * 1000 - 500,
             first_ended: from * 1000,
             last_began: to * 1000,
@@ -86,7 +87,7 @@ mod tests {
             looks: 2,
             seen: look,
         };
-        Observed { host: format!("pg-{member}"), anchor: crate::clock::Anchor::default(), runs: vec![run] }
+        ObservedHost { host: format!("pg-{member}"), anchor: Anchor::default(), runs: vec![run] }
     }
 
     #[test]
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_was_cut_off_is_told_and_not_judged() {
+    fn an_isolated_primary_is_reported_but_is_no_violation() {
         let primaries = judge(&[seen(1, 1, 10, 100), seen(2, 2, 60, 200)], 0);
         assert_eq!((primaries.two_ms, primaries.at_once.len()), (40, 0));
     }

@@ -1,14 +1,15 @@
-//! Checks that each transfer was applied atomically and at most once, and that the total of all accounts is unchanged.
+//! Checks that each transfer was applied atomically and at most once, and that the total of all accounts is
+//! unchanged.
 
 use std::collections::BTreeMap;
 
 use super::Verdict;
-use crate::attempt::Attempt;
-use crate::workload::{INITIAL, Transfer, transfer};
+use crate::attempt::LoggedAttempt;
+use crate::workload::{INITIAL_BALANCE, Transfer, transfer};
 
 /// The rows that the database holds for one transfer number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct StoredTransfer {
     pub(crate) what: Transfer,
     pub(crate) count: i64,
 }
@@ -28,16 +29,16 @@ impl Ledger {
     /// Counts the violations: one per wrong balance, one for a wrong total, and one if accounts are missing.
     pub(crate) fn unbalanced(&self, size: i32) -> u64 {
         self.off.unsigned_abs()
-            + u64::from(self.sum != self.accounts.saturating_mul(INITIAL))
+            + u64::from(self.sum != self.accounts.saturating_mul(INITIAL_BALANCE))
             + u64::from(self.accounts < i64::from(size))
     }
 }
 
-/// Compares a log with the transfers that are there, and with all accounts.
+/// Compares a log with the stored transfers and accounts. `size` is the expected number of accounts.
 pub(crate) fn compare(
-    attempts: &[Attempt],
+    attempts: &[LoggedAttempt],
     size: i32,
-    found: &BTreeMap<i64, Found>,
+    found: &BTreeMap<i64, StoredTransfer>,
     ledger: &Ledger,
 ) -> Verdict {
     let counts = found.iter().map(|(n, found)| (*n, found.count)).collect();
@@ -58,21 +59,21 @@ pub(crate) fn compare(
 mod tests {
     use super::super::examples::attempt;
     use super::*;
-    use crate::outcome::Outcome;
+    use crate::outcome::AttemptOutcome;
 
-    const KEPT: Ledger = Ledger { accounts: 4, sum: 4 * INITIAL, off: 0 };
+    const BALANCED: Ledger = Ledger { accounts: 4, sum: 4 * INITIAL_BALANCE, off: 0 };
 
-    fn found(numbers: &[i64]) -> BTreeMap<i64, Found> {
-        numbers.iter().map(|&n| (n, Found { what: transfer(n, 4), count: 1 })).collect()
+    fn found(numbers: &[i64]) -> BTreeMap<i64, StoredTransfer> {
+        numbers.iter().map(|&n| (n, StoredTransfer { what: transfer(n, 4), count: 1 })).collect()
     }
 
-    fn attempts() -> [Attempt; 2] {
-        [attempt(1, Outcome::Ok, 0), attempt(2, Outcome::Unknown, 1)]
+    fn attempts() -> [LoggedAttempt; 2] {
+        [attempt(1, AttemptOutcome::Ok, 0), attempt(2, AttemptOutcome::Unknown, 1)]
     }
 
     #[test]
-    fn what_was_asked_for_is_clean_and_doubt_is_told_apart() {
-        let verdict = compare(&attempts(), 4, &found(&[1, 2]), &KEPT);
+    fn matching_transfers_are_clean_and_unknown_ones_are_counted() {
+        let verdict = compare(&attempts(), 4, &found(&[1, 2]), &BALANCED);
         assert!(verdict.is_clean(), "{verdict:?}");
         assert_eq!((verdict.found, verdict.unknown_present), (1, 1));
     }
@@ -80,9 +81,9 @@ mod tests {
     #[test]
     fn a_sum_that_is_not_kept_is_seen() {
         for broken in [
-            Ledger { sum: KEPT.sum - 1, ..KEPT },
-            Ledger { off: 1, ..KEPT },
-            Ledger { accounts: 3, sum: 3 * INITIAL, off: 0 },
+            Ledger { sum: BALANCED.sum - 1, ..BALANCED },
+            Ledger { off: 1, ..BALANCED },
+            Ledger { accounts: 3, sum: 3 * INITIAL_BALANCE, off: 0 },
         ] {
             let verdict = compare(&attempts(), 4, &found(&[1]), &broken);
             assert_eq!(verdict.violations(), [("sums that are not kept", 1)], "{broken:?}");
@@ -92,8 +93,8 @@ mod tests {
     #[test]
     fn another_transfer_than_asked_for_is_seen() {
         let mut there = found(&[1]);
-        there.insert(2, Found { what: Transfer { source: 0, target: 1, amount: 1 }, count: 1 });
-        let verdict = compare(&attempts(), 4, &there, &KEPT);
+        there.insert(2, StoredTransfer { what: Transfer { source: 0, target: 1, amount: 1 }, count: 1 });
+        let verdict = compare(&attempts(), 4, &there, &BALANCED);
         assert_eq!(verdict.violations(), [("there though nobody asked for it", 1)]);
     }
 }

@@ -5,21 +5,21 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::Severity;
 
-use super::{Dialect, INITIAL, TIMELINE};
+use super::{Dialect, INITIAL_BALANCE, TIMELINE};
 use crate::attempt::Workload;
 use crate::outcome::Failure;
-use crate::session::{Connector, Session};
+use crate::session::{ClientSession, Connector};
 
-/// Creates the tables, retrying for up to `bound`. Each workload comes with its number of accounts or lists.
+/// Creates the tables, retrying until `timeout`. Each workload comes with its number of accounts or lists.
 pub(crate) async fn prepare(
     connector: &Connector,
     table: &str,
     workloads: &[(Workload, i32)],
-    bound: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Dialect> {
-    let deadline = Instant::now() + bound;
+    let deadline = Instant::now() + timeout;
     loop {
-        let error = match once(connector, table, workloads).await {
+        let error = match try_prepare(connector, table, workloads).await {
             Ok(dialect) => return Ok(dialect),
             Err(error) => error,
         };
@@ -31,13 +31,18 @@ pub(crate) async fn prepare(
     }
 }
 
-async fn once(connector: &Connector, table: &str, workloads: &[(Workload, i32)]) -> anyhow::Result<Dialect> {
+async fn try_prepare(
+    connector: &Connector,
+    table: &str,
+    workloads: &[(Workload, i32)],
+) -> anyhow::Result<Dialect> {
     let session = connector.open().await?;
     for (workload, size) in workloads {
         for statement in statements(*workload, table, *size) {
             match session.run(&statement, &[]).await {
-                // "relation already exists, skipping" is a notice; another client may have been quicker.
                 Ok(_) => {}
+                // `IF NOT EXISTS` fails with a unique violation if another client creates the table
+                // concurrently.
                 Err(Failure::Answered(error)) if error.code().is_some_and(|code| code.code() == "23505") => {}
                 Err(failure) => anyhow::bail!("{}", failure.text()),
             }
@@ -47,14 +52,14 @@ async fn once(connector: &Connector, table: &str, workloads: &[(Workload, i32)])
 }
 
 /// Some PostgreSQL-compatible servers have no timeline, or refuse to report it.
-async fn dialect(session: &Session) -> anyhow::Result<Dialect> {
+async fn dialect(session: &ClientSession) -> anyhow::Result<Dialect> {
     match session.run(&format!("SELECT {TIMELINE}"), &[]).await {
         Ok(_) => Ok(Dialect { timeline: true }),
         Err(Failure::Answered(error))
             if error.as_db_error().and_then(tokio_postgres::error::DbError::parsed_severity)
                 == Some(Severity::Error) =>
         {
-            eprintln!("this server does not tell its timeline, so nobody can judge by it: {error}");
+            eprintln!("this server reports no timeline, so timelines are not checked: {error}");
             Ok(Dialect { timeline: false })
         }
         Err(failure) => anyhow::bail!("{}", failure.text()),
@@ -72,7 +77,7 @@ fn statements(workload: Workload, table: &str, size: i32) -> Vec<String> {
                 "CREATE TABLE IF NOT EXISTS {table}_accounts (id int PRIMARY KEY, balance bigint NOT NULL)"
             ),
             format!(
-                "INSERT INTO {table}_accounts SELECT id, {INITIAL} FROM generate_series(0, {last}) AS id \
+                "INSERT INTO {table}_accounts SELECT id, {INITIAL_BALANCE} FROM generate_series(0, {last}) AS id \
                  ON CONFLICT DO NOTHING"
             ),
             format!(
