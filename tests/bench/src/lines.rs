@@ -1,5 +1,5 @@
-//! JSON lines: each repetition is appended and flushed as soon as it is known, so that a long series can be done in
-//! parts.
+//! The results file, with one JSON line per repetition. Each line is flushed at once, so that an interrupted
+//! series can be resumed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -10,19 +10,19 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A file with one JSON value per line.
 #[derive(Debug)]
-pub(crate) struct Lines(File);
+pub(crate) struct ResultsFile(File);
 
-impl Lines {
-    /// Opens the file, or creates it.
+impl ResultsFile {
+    /// Opens the file, and creates it if it is missing.
     pub(crate) fn open(file: &Path) -> Result<Self> {
         file.parent().map_or(Ok(()), std::fs::create_dir_all).context("make a directory for the lines")?;
         let opened = OpenOptions::new().create(true).read(true).append(true).open(file);
         Ok(Self(opened.with_context(|| format!("open {}", file.display()))?))
     }
 
-    /// Uses standard input as the file. A program that runs in another root file system receives its file that way.
+    /// Uses standard input as the file. A program that runs in another root file system receives its file
+    /// that way.
     pub(crate) fn from_stdin() -> Result<Self> {
         let own = std::io::stdin().as_fd().try_clone_to_owned().context("there is no standard input")?;
         Ok(Self(File::from(own)))
@@ -66,12 +66,12 @@ mod tests {
     fn a_line_that_was_cut_off_spoils_no_other() {
         let directory = Scratch::new_in(&std::env::temp_dir(), "lines-").unwrap();
         let file = directory.path().join("lines");
-        let mut lines = Lines::open(&file).unwrap();
+        let mut lines = ResultsFile::open(&file).unwrap();
         assert_eq!(lines.read::<u32>().unwrap(), Vec::<u32>::new());
         lines.append(&1_u32).unwrap();
         std::fs::write(&file, "1\n{\"cut").unwrap();
         lines.append(&2_u32).unwrap();
         lines.append(&3_u32).unwrap();
-        assert_eq!(Lines::open(&file).unwrap().read::<u32>().unwrap(), [1, 2, 3]);
+        assert_eq!(ResultsFile::open(&file).unwrap().read::<u32>().unwrap(), [1, 2, 3]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Results are printed beside their targets, but a missed target is not an error.
 
-#![allow(clippy::cast_precision_loss, reason = "figures are told with a few digits")]
+#![allow(clippy::cast_precision_loss, reason = "figures are printed with a few digits")]
 
 mod lines;
 mod overhead;
@@ -14,10 +14,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// What to measure.
 #[derive(Debug, Parser)]
 #[command(name = "matriarch-bench")]
-enum Bench {
+enum BenchCommand {
     /// Measures the operator with a growing number of clusters.
     Scale(scale::Arguments),
     /// Measures how much an agent slows its server down.
@@ -25,13 +24,13 @@ enum Bench {
 }
 
 fn main() -> ExitCode {
-    // Members start this program as their supervisor and agent.
+    // The members under test start this same program as their supervisor and agent.
     if let Some("supervise" | "run") = std::env::args().nth(1).as_deref() {
         return agent_tests::under_test::main();
     }
-    let ended = match Bench::parse() {
-        Bench::Scale(arguments) => scale::run(&arguments),
-        Bench::Overhead(arguments) => overhead::run(&arguments),
+    let ended = match BenchCommand::parse() {
+        BenchCommand::Scale(arguments) => scale::run(&arguments),
+        BenchCommand::Overhead(arguments) => overhead::run(&arguments),
     };
     let Err(error) = ended else { return ExitCode::SUCCESS };
     eprintln!("error: {error:#}");

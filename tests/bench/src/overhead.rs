@@ -1,15 +1,17 @@
-//! Measures an agent's overhead: compares the commit rate of two members with that of the same servers without agents.
+//! Measures an agent's overhead: compares the commit rate of two members with that of the same servers
+//! without agents.
 //!
-//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The bare pair runs on copies
-//! of their directories, with the same start command, configuration files, certificates and
+//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The bare pair runs
+//! on copies of their directories, with the same start command, configuration files, certificates and
 //! `synchronous_standby_names`. The benchmark checks that the effective settings are equal.
 //!
-//! Both pairs run all the time. pgbench (`simple-update`, prepared) alternates between their primaries every two
-//! seconds, because the speed of a shared machine varies by more than an agent's overhead. The idle agents therefore
-//! also use resources during the bare pair's turn, so each repetition ends by measuring the memory and CPU time of
-//! every idle agent and supervisor.
+//! Both pairs run all the time. pgbench (`simple-update`, prepared) alternates between their primaries every
+//! two seconds, because the speed of a shared machine varies by more than an agent's overhead. The idle
+//! agents therefore also use resources during the bare pair's turn, so each repetition ends by measuring the
+//! memory and CPU time of every idle agent and supervisor.
 //!
-//! Targets: at least 97 % of the bare pair's commits; an agent uses at most 20 MiB and less than 1 % of a core.
+//! Targets: at least 97 % of the bare pair's commits; an agent uses at most 20 MiB and less than 1 % of a
+//! core.
 
 mod bare;
 mod idle;
@@ -27,20 +29,20 @@ use clap::{Parser, ValueEnum};
 use postgres::Binaries;
 use serde::{Deserialize, Serialize};
 
-use crate::lines::Lines;
-use repetition::{Bench, Line};
+use crate::lines::ResultsFile;
+use repetition::{OverheadBench, OverheadResult};
 
 /// Where the servers keep their data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Storage {
-    /// A file system of the machine: a commit waits for its disk.
+pub(crate) enum StorageKind {
+    /// On the host's disk, for which each commit waits.
     Disk,
-    /// Memory: commits do not wait for a disk, so the agent's CPU use has its full effect.
+    /// In memory. Commits do not wait for a disk, so the agent's CPU use has its full effect.
     Memory,
 }
 
-impl Storage {
+impl StorageKind {
     /// A directory on this storage that a server may write to.
     fn directory(self) -> PathBuf {
         PathBuf::from(match self {
@@ -50,35 +52,35 @@ impl Storage {
     }
 }
 
-/// What is to be measured.
+/// Options of the overhead benchmark.
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Arguments {
-    /// How many clients at once.
+    /// The numbers of concurrent clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32], value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: Vec<u32>,
-    /// How long each number of clients writes on each primary, in turns of two seconds.
+    /// The seconds of load on each primary for each number of clients, in slices of two seconds.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(2..=3600))]
     seconds: u64,
     /// How long the idle agents are measured, in seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=3600))]
     idle: u64,
-    /// How many repetitions.
+    /// The number of repetitions.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     reps: u32,
-    /// The scale of pgbench's tables: a hundred thousand rows each.
+    /// pgbench's scale factor, in units of 100,000 rows.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     scale: u32,
     /// Where the servers keep their data.
-    #[arg(long, value_enum, default_value_t = Storage::Disk)]
-    storage: Storage,
-    /// Prints the table of what is in the file, and measures nothing.
+    #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
+    storage: StorageKind,
+    /// Only print the table of the results in the file.
     #[arg(long)]
     table: bool,
 }
 
 /// Measures, then prints the table of all results in the file. The file is passed as standard input.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let mut lines = Lines::from_stdin()?;
+    let mut lines = ResultsFile::from_stdin()?;
     if !arguments.table {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         runtime.context("start the runtime")?.block_on(measure(arguments, &mut lines))?;
@@ -87,28 +89,28 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
+async fn measure(arguments: &Arguments, lines: &mut ResultsFile) -> Result<()> {
     let directory = std::env::var_os("MATRIARCH_POSTGRES")
-        .context("which servers? `cargo xtask bench overhead` says it")?;
+        .context("MATRIARCH_POSTGRES is not set; run `cargo xtask bench overhead`")?;
     let binaries = Binaries::at(&PathBuf::from(directory)).context("there are no programs of a server")?;
-    let known: Vec<Line> = lines.read()?;
+    let known: Vec<OverheadResult> = lines.read()?;
     let mut clients = arguments.clients.clone();
     clients.sort_unstable();
     clients.dedup();
-    let wanted = repetition::Settings {
+    let wanted = repetition::OverheadSettings {
         major: binaries.major().0,
         storage: arguments.storage,
         scale: arguments.scale,
         seconds: arguments.seconds,
         idle_seconds: arguments.idle,
     };
-    let alike = |line: &&Line| line.settings == wanted && line.clients() == clients;
-    let there = u32::try_from(known.iter().filter(alike).count()).unwrap_or(u32::MAX);
-    if there >= arguments.reps {
+    let alike = |line: &&OverheadResult| line.settings == wanted && line.clients() == clients;
+    let done = u32::try_from(known.iter().filter(alike).count()).unwrap_or(u32::MAX);
+    if done >= arguments.reps {
         return Ok(());
     }
-    let bench = Bench::prepare(&binaries, wanted, clients).await?;
-    for rep in there..arguments.reps {
+    let bench = OverheadBench::prepare(&binaries, wanted, clients).await?;
+    for rep in done..arguments.reps {
         let line = bench.measure_once(rep % 2 == 0).await?;
         println!("{:>3}: {}", rep + 1, line.summary());
         lines.append(&line)?;
@@ -116,9 +118,7 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
     Ok(())
 }
 
-/// Timeout of one query.
-const ASK: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for starting a pair and for slow statements. It is generous because it only has to catch a hang.
-const BOUND: Duration = Duration::from_secs(180);
-/// Polling interval.
-const LOOK: Duration = Duration::from_millis(100);
+const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,5 +1,6 @@
-//! Reads the memory and CPU time of a process from `/proc`.
+//! Reads the memory, CPU time, children and log of a process.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,15 +12,15 @@ const TICK: Duration = Duration::from_millis(10);
 /// Memory of a process in KiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Memory {
+pub(crate) struct ProcessMemory {
     pub(crate) resident: u64,
-    /// The most that was ever resident.
+    /// The peak of the resident memory.
     pub(crate) peak: u64,
 }
 
 /// Fails if the process does not exist.
-pub(crate) fn memory(pid: u32) -> Result<Memory> {
-    Ok(Memory { resident: status(pid, "VmRSS")?, peak: status(pid, "VmHWM")? })
+pub(crate) fn memory(pid: u32) -> Result<ProcessMemory> {
+    Ok(ProcessMemory { resident: status(pid, "VmRSS")?, peak: status(pid, "VmHWM")? })
 }
 
 /// Resident memory that is not file-backed, in KiB. Fails if the process does not exist.
@@ -35,10 +36,6 @@ fn status(pid: u32, field: &str) -> Result<u64> {
     number.with_context(|| format!("process {pid} has no {field}"))
 }
 
-/// Processes that this one started.
-///
-/// # Errors
-/// When there is no such process.
 pub(crate) fn children(pid: u32) -> Result<Vec<u32>> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))
         .with_context(|| format!("read the children of process {pid}"))?;
@@ -53,22 +50,29 @@ pub(crate) fn name(pid: u32) -> Option<String> {
 }
 
 /// The user and system CPU time of all threads of a process. Fails if the process does not exist.
-pub(crate) fn computed(pid: u32) -> Result<Duration> {
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("read the computing time of process {pid}"))?;
     ticks(&text).and_then(|ticks| TICK.checked_mul(ticks)).context("a line of times that has none")
 }
 
-/// Sums `utime` and `stime`. Fields are counted from the last `)`, because the process name may contain any character.
+/// Sums `utime` and `stime`. Fields are counted from the last `)`, because the process name may contain any
+/// character.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());
     times.next()??.checked_add(times.next()??)
 }
 
+pub(crate) fn last_log_lines(log: &Path) -> String {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
+}
+
 /// CPU usage as a fraction of one core: 0.01 is one percent.
-pub(crate) fn cores(computed: Duration, during: Duration) -> f64 {
-    computed.as_secs_f64() / during.as_secs_f64()
+pub(crate) fn cores(cpu_time: Duration, during: Duration) -> f64 {
+    cpu_time.as_secs_f64() / during.as_secs_f64()
 }
 
 #[cfg(test)]
@@ -80,8 +84,8 @@ mod tests {
         let own = std::process::id();
         let memory = memory(own).unwrap();
         assert!(memory.resident > 0 && memory.peak >= memory.resident);
-        assert!(computed(own).unwrap() < Duration::from_secs(3600));
-        assert!(super::memory(u32::MAX).is_err() && computed(u32::MAX).is_err());
+        assert!(cpu_time(own).unwrap() < Duration::from_secs(3600));
+        assert!(super::memory(u32::MAX).is_err() && cpu_time(u32::MAX).is_err());
     }
 
     #[test]

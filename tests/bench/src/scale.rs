@@ -1,12 +1,16 @@
 //! Measures the operator's resource usage with 1, 20 and 200 clusters, and how soon an edit takes effect.
 //!
-//! Runs a real etcd, API server and controller manager without nodes, and the static program of the operator with the
-//! arguments and rights of the chart. [`stand_ins`] write what agents would write. Each repetition starts the operator
-//! again and measures: the time until it leads and until the last object of the last cluster is applied; memory,
-//! processor time and requests while nothing changes (each Lease is still renewed every ten seconds); and the time from
-//! an edit of a parameter until the ConfigMap for the agents has it, for one edit after another.
+//! The release build of the operator runs with the chart's arguments and rights, against a real etcd, API
+//! server and controller manager without nodes. [`stand_ins`] simulates the agents. Each repetition starts a
+//! new operator process and measures:
 //!
-//! Targets with 200 clusters: less than 60 MiB of resident memory, and an edit in the ConfigMap within one second.
+//! - the time until it leads, and until it has applied the last object of the last cluster;
+//! - memory, CPU time and requests while nothing changes, except that each Lease is renewed every ten
+//!   seconds;
+//! - the time from the edit of a parameter until the agents' ConfigMap has it, for one edit at a time.
+//!
+//! Targets with 200 clusters: less than 60 MiB of resident memory, and an edit in the ConfigMap within one
+//! second.
 
 mod edits;
 mod operator;
@@ -14,7 +18,7 @@ mod repetition;
 mod stand_ins;
 mod table;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -23,47 +27,45 @@ use kube::Api;
 use kube::api::ListParams;
 use operator_tests::world::World;
 
-use crate::lines::Lines;
-use operator::Installation;
-use repetition::Line;
+use crate::lines::ResultsFile;
+use operator::OperatorLauncher;
+use repetition::ScaleResult;
 use stand_ins::StandIns;
 
-/// What is to be measured.
+/// Options of the scale benchmark.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
-    /// How many clusters, in growing numbers.
+    /// The numbers of clusters to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 20, 200], value_parser = clap::value_parser!(u32).range(1..=2000))]
     clusters: Vec<u32>,
-    /// How many repetitions of each, every one with an operator that was started anew.
+    /// The repetitions for each number of clusters. Each starts a new operator process.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     reps: u32,
     /// How many edits each repetition makes.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     edits: u32,
-    /// How many seconds nothing changes. The operator checks each cluster every ten minutes; 660 seconds include that.
+    /// The length of the idle period in seconds. Use 660 to include the operator's resync, which runs every
+    /// ten minutes.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=7200))]
     rest: u64,
     /// Members of each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     instances: u32,
-    /// Where the JSON lines are appended.
+    /// The file to which the results are appended as JSON lines.
     #[arg(long, default_value = "target/bench/scale.jsonl")]
     out: PathBuf,
-    /// Prints the table of what is in the file, and measures nothing.
+    /// Only print the table of the results in the file.
     #[arg(long)]
     table: bool,
-    /// The operator's program.
+    /// The path of the operator's binary.
     #[arg(long, env = "MATRIARCH_OPERATOR", hide = true)]
     operator: Option<PathBuf>,
 }
 
-/// Measures, then prints the table of the whole file.
-///
-/// # Errors
-/// When something cannot be measured.
+/// Measures, then prints the table of all results in the file.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     // Open the file first: its path may be relative, and `measure` changes the working directory.
-    let mut lines = Lines::open(&arguments.out)?;
+    let mut lines = ResultsFile::open(&arguments.out)?;
     if !arguments.table {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.context("start the runtime")?.block_on(measure(arguments, &mut lines))?;
@@ -72,10 +74,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
-    let known: Vec<Line> = lines.read()?;
+async fn measure(arguments: &Arguments, lines: &mut ResultsFile) -> Result<()> {
+    let known: Vec<ScaleResult> = lines.read()?;
     let missing = |clusters: u32| {
-        let alike = |line: &&Line| {
+        let alike = |line: &&ScaleResult| {
             (line.clusters, line.instances, line.rest_seconds)
                 == (clusters, arguments.instances, arguments.rest)
         };
@@ -88,14 +90,13 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
     if sizes.is_empty() {
         return Ok(());
     }
-    let program =
-        arguments.operator.as_deref().context("which operator? `cargo xtask bench scale` says it")?;
-    let program = std::path::absolute(program).context("where this is")?;
+    let program = arguments.operator.as_deref().context("no operator; run `cargo xtask bench scale`")?;
+    let program = std::path::absolute(program).context("make the operator's path absolute")?;
     // The paths of CRDs and charts are relative to a package's directory.
     std::env::set_current_dir("tests/bench").context("this is not the root of the tree")?;
     let world = World::new("scale").await;
     ensure_no_clusters(&world).await?;
-    let installation = Installation::new(&world, &program).await?;
+    let installation = OperatorLauncher::new(&world, &program).await?;
     let mut stand_ins = StandIns::new(&world, arguments.instances);
     for size in sizes {
         grow(&installation, &mut stand_ins, size).await?;
@@ -111,7 +112,7 @@ async fn measure(arguments: &Arguments, lines: &mut Lines) -> Result<()> {
 }
 
 /// Creates clusters until there are `size`, using a separate operator process that is not measured.
-async fn grow(installation: &Installation, stand_ins: &mut StandIns, size: u32) -> Result<()> {
+async fn grow(installation: &OperatorLauncher, stand_ins: &mut StandIns, size: u32) -> Result<()> {
     let operator = installation.start()?;
     operator.wait_until_leading().await?;
     let outcome = stand_ins.grow_to(size).await;
@@ -122,12 +123,7 @@ async fn grow(installation: &Installation, stand_ins: &mut StandIns, size: u32) 
 /// The operator watches all namespaces, so any other cluster would distort the result.
 async fn ensure_no_clusters(world: &World) -> Result<()> {
     let all = Api::<api::PostgresCluster>::all(world.calls.client().clone());
-    let there = all.list(&ListParams::default()).await.context("list clusters")?;
-    ensure!(there.items.is_empty(), "there are clusters already; take the rig down first");
+    let existing = all.list(&ListParams::default()).await.context("list clusters")?;
+    ensure!(existing.items.is_empty(), "there are clusters already; take the rig down first");
     Ok(())
-}
-
-/// The size of the binary identifies the build that was measured.
-fn size_of(program: &Path) -> u64 {
-    std::fs::metadata(program).map(|it| it.len()).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! One client with one transaction, and what the server told it.
+//! A client with one transaction.
 //!
-//! The client knows the outcome of a commit only from the answer, a warning (P2), or a lost connection, which it must
-//! never take for a refusal.
+//! The client learns the outcome of its commit only from the server's response, a warning about a canceled
+//! wait (P2), or a lost connection. A lost connection must never count as a refusal.
 
 use std::future::poll_fn;
 use std::path::Path;
@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use sim::servers::Outcome;
 use tokio_postgres::{AsyncMessage, NoTls};
 
-/// What the client was told.
+/// The server's reaction to `COMMIT` so far.
 #[derive(Debug, Default)]
 struct CommitReply {
     warned: bool,
@@ -19,19 +19,19 @@ struct CommitReply {
 }
 
 #[derive(Debug)]
-pub(crate) struct Client {
-    /// The server.
+pub(crate) struct TransactionClient {
+    /// The index of the server.
     pub on: usize,
-    /// Its backend.
+    /// The PID of the client's backend.
     pub pid: i32,
-    /// Where its row begins; its commit is the next record.
+    /// The WAL position of the row's last update, which the commit record follows.
     pub lsn: Option<u64>,
     session: Arc<tokio_postgres::Client>,
     reply: Arc<Mutex<CommitReply>>,
-    asked: bool,
+    commit_sent: bool,
 }
 
-/// A session over the socket in this directory; its notices go to `notice`.
+/// Opens a session over the socket in the directory `run`, and passes each server notice to `notice`.
 pub(crate) async fn connect(
     run: &Path,
     name: &str,
@@ -50,23 +50,23 @@ pub(crate) async fn connect(
     Ok(client)
 }
 
-impl Client {
-    /// Opens a transaction on this server that writes this row.
+impl TransactionClient {
+    /// Opens a transaction on the server `on`, and inserts the row without committing.
     pub(crate) async fn begin(row: u32, on: usize, run: &Path) -> Result<Self> {
         let reply = Arc::new(Mutex::new(CommitReply::default()));
-        let hears = reply.clone();
+        let shared_reply = reply.clone();
         let notice = move |text: &str| {
             if text.contains("canceling wait for synchronous replication") {
-                hears.lock().unwrap_or_else(PoisonError::into_inner).warned = true;
+                shared_reply.lock().unwrap_or_else(PoisonError::into_inner).warned = true;
             }
         };
         let session = connect(run, "client", notice).await.context("opening a client's session")?;
         let pid = session.query_one("SELECT pg_backend_pid()", &[]).await?.try_get(0)?;
         session.batch_execute(&format!("BEGIN; INSERT INTO t (id) VALUES ({row})")).await?;
-        Ok(Self { on, pid, lsn: None, session: Arc::new(session), reply, asked: false })
+        Ok(Self { on, pid, lsn: None, session: Arc::new(session), reply, commit_sent: false })
     }
 
-    /// Sends `COMMIT` without waiting for the answer.
+    /// Sends `COMMIT` without waiting for the response. A `weak` commit does not wait for standbys.
     pub(crate) async fn commit(&mut self, row: u32, weak: bool) -> Result<()> {
         if weak {
             self.session.batch_execute("SET LOCAL synchronous_commit TO local").await?;
@@ -77,7 +77,7 @@ impl Client {
         );
         let lsn: i64 = self.session.query_one(&write, &[]).await?.try_get(0)?;
         self.lsn = u64::try_from(lsn).ok();
-        self.asked = true;
+        self.commit_sent = true;
         let (session, reply) = (self.session.clone(), self.reply.clone());
         tokio::spawn(async move {
             let answer = session.batch_execute("COMMIT").await.is_ok();
@@ -86,14 +86,15 @@ impl Client {
         Ok(())
     }
 
-    /// The transaction's outcome, or `None` if it is not known yet. `waits`: its backend waits for standbys.
+    /// The transaction's outcome, or `None` if it is not known yet. `waits` is whether the backend is waiting
+    /// for standbys.
     pub(crate) fn outcome(&self, waits: bool) -> Option<Outcome> {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
         match reply.answer {
             Some(true) if reply.warned => Some(Outcome::Warned),
             Some(true) => Some(Outcome::Committed),
             Some(false) => Some(Outcome::Lost),
-            None if self.asked => waits.then_some(Outcome::Waits),
+            None if self.commit_sent => waits.then_some(Outcome::Waits),
             None if self.session.is_closed() => Some(Outcome::Lost),
             None => Some(Outcome::Open),
         }

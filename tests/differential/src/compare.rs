@@ -1,8 +1,8 @@
-//! Runs a plan on the model and on real servers, compares them after each operation, and looks for the shortest plan
-//! that still differs.
+//! Runs a plan on the model and on real servers, compares them after each operation, and shrinks a plan that
+//! shows a difference.
 //!
-//! Both agree when one observation shows no difference. Real servers get enough time for that, but a difference is
-//! never accepted because time has passed.
+//! The two agree as soon as one observation shows no difference. A difference that remains until the timeout
+//! is a failure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -12,26 +12,26 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use postgres::Binaries;
 
-use crate::observation::Observation;
+use crate::observation::RealState;
 use crate::operation::Model;
-use crate::plan::Plan;
+use crate::plan::OperationPlan;
 use crate::real_servers::{self, RealServers};
-use crate::server::BOUND;
+use crate::server::STEP_TIMEOUT;
 
-/// How long a shorter plan may wait for agreement: here a wrong verdict does little harm.
-const HURRY: Duration = Duration::from_secs(7);
+/// The timeout for agreement while shrinking or testing a wrong model, where a false difference does little
+/// harm.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Where plans run: the programs of one major, and a directory that all servers begin with.
+/// Runs plans on one major version of PostgreSQL. All servers start from a copy of `template`.
 #[derive(Debug)]
-pub struct Lab {
+pub struct Comparison {
     binaries: Binaries,
     template: PathBuf,
-    // Removed at the end.
+    // Dropping this removes the template.
     _root: tempfile::TempDir,
 }
 
-impl Lab {
-    /// A lab with these programs.
+impl Comparison {
     pub async fn new(binaries: Binaries) -> Result<Self> {
         let root = tempfile::Builder::new().prefix("lab").tempdir().context("making a directory")?;
         let template = real_servers::template(&binaries, root.path()).await?;
@@ -42,47 +42,53 @@ impl Lab {
         self.binaries.major().0
     }
 
-    /// Runs a plan. Returns the first difference, if any, with the operations that led to it. Calls `tell` before each
-    /// operation.
-    pub async fn run(&self, plan: &Plan, tell: &dyn Fn(&str)) -> Result<Option<String>> {
-        self.run_within(plan, BOUND, tell).await
+    /// Runs a plan. Returns the first difference, if any, with the operations that led to it. Calls `report`
+    /// before each operation.
+    pub async fn run(&self, plan: &OperationPlan, report: &dyn Fn(&str)) -> Result<Option<String>> {
+        self.run_within(plan, STEP_TIMEOUT, report).await
     }
 
-    async fn run_within(&self, plan: &Plan, bound: Duration, tell: &dyn Fn(&str)) -> Result<Option<String>> {
+    async fn run_within(
+        &self,
+        plan: &OperationPlan,
+        timeout: Duration,
+        report: &dyn Fn(&str),
+    ) -> Result<Option<String>> {
         let root = tempfile::Builder::new().prefix("pg").tempdir().context("making a directory")?;
         let mut model = plan.model();
         let mut real = RealServers::new(&self.binaries, &self.template, root.path(), &model).await?;
-        let mut said = format!("PostgreSQL {}, seed {}, {} servers\n", self.major(), plan.seed, plan.servers);
-        let mut difference = converge(&model, &mut real, bound).await;
+        let mut steps =
+            format!("PostgreSQL {}, seed {}, {} servers\n", self.major(), plan.seed, plan.servers);
+        let mut difference = converge(&model, &mut real, timeout).await;
         for (number, operation) in plan.operations.iter().enumerate() {
             if difference.is_some() {
                 break;
             }
             let line = format!("{:>3}  {operation}", number + 1);
-            tell(&line);
-            writeln!(said, "{line}")?;
+            report(&line);
+            writeln!(steps, "{line}")?;
             let done = real.apply(operation, &model).await;
             model.apply(operation);
             difference = match done {
-                Ok(()) => converge(&model, &mut real, bound).await,
+                Ok(()) => converge(&model, &mut real, timeout).await,
                 Err(error) => Some(format!("it could not be done: {error:#}\n")),
             };
         }
         if difference.is_none() {
             // Compare once more: a commit that was seen waiting must still wait.
-            difference = converge(&model, &mut real, bound).await;
+            difference = converge(&model, &mut real, timeout).await;
         }
         // Put the difference first, because a summary shows only the first lines.
-        Ok(difference.map(|difference| format!("{difference}after {said}\n{}", real.logs())))
+        Ok(difference.map(|difference| format!("{difference}after {steps}\n{}", real.logs())))
     }
 
     /// Whether a plan with a deliberately wrong model shows a difference. Uses the short timeout.
-    pub async fn finds(&self, plan: &Plan) -> Result<bool> {
-        Ok(self.run_within(plan, HURRY, &|_| ()).await?.is_some())
+    pub async fn finds_difference(&self, plan: &OperationPlan) -> Result<bool> {
+        Ok(self.run_within(plan, SHORT_TIMEOUT, &|_| ()).await?.is_some())
     }
 
     /// Removes operations while a difference remains. Returns the shortest plan found and its difference.
-    pub async fn shrink(&self, plan: &Plan, found: String) -> Result<(Plan, String)> {
+    pub async fn shrink(&self, plan: &OperationPlan, found: String) -> Result<(OperationPlan, String)> {
         let (mut plan, mut found) = (plan.clone(), found);
         let until = Instant::now() + Duration::from_secs(300);
         let mut size = plan.operations.len() / 2;
@@ -91,8 +97,8 @@ impl Lab {
             while from < plan.operations.len() && Instant::now() < until {
                 let mut fewer = plan.operations.clone();
                 fewer.drain(from..(from + size).min(fewer.len()));
-                let fewer = plan.of(&fewer);
-                match self.run_within(&fewer, HURRY, &|_| ()).await? {
+                let fewer = plan.with_operations(&fewer);
+                match self.run_within(&fewer, SHORT_TIMEOUT, &|_| ()).await? {
                     Some(again) => (plan, found) = (fewer, again),
                     None => from += size,
                 }
@@ -103,47 +109,49 @@ impl Lab {
     }
 }
 
-/// Waits until the model and the real servers agree. Returns the differences that remain after `bound`.
-async fn converge(model: &Model, real: &mut RealServers, bound: Duration) -> Option<String> {
+/// Waits until the model and the real servers agree. Returns the differences that remain after `timeout`.
+async fn converge(model: &Model, real: &mut RealServers, timeout: Duration) -> Option<String> {
     let start = Instant::now();
     loop {
-        let look = real.observe().await;
-        let differs = differences(model, &look);
+        let observed = real.observe().await;
+        let differs = differences(model, &observed);
         if differs.is_empty() {
             return None;
         }
-        if start.elapsed() > bound {
+        if start.elapsed() > timeout {
             return Some(differs);
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }
 
-/// What differs, a line each; empty when both agree.
-pub(crate) fn differences(model: &Model, look: &Observation) -> String {
+/// Describes each difference. Returns an empty string if the model matches the observation.
+pub(crate) fn differences(model: &Model, observed: &RealState) -> String {
     let mut text = String::new();
     let mut differs = |what: String, expected: &dyn std::fmt::Debug, seen: &dyn std::fmt::Debug| {
         let _ = writeln!(text, "{what}\n    model: {expected:?}\n    real:  {seen:?}");
     };
     let servers = &model.servers;
-    for (m, seen) in look.servers.iter().enumerate() {
+    for (m, seen) in observed.servers.iter().enumerate() {
         if servers.is_frozen(m) {
             continue;
         }
         let mut seen = seen.clone();
         let nothing = BTreeSet::new();
-        let mut expected = model.expects(m, seen.as_ref().map_or(&nothing, |seen| &seen.rows));
+        let mut expected = model.expected_state(m, seen.as_ref().map_or(&nothing, |seen| &seen.rows));
         // Ignore frozen standbys: the primary drops them at an unpredictable time.
         let frozen = |standby: &usize| servers.is_frozen(*standby);
         expected.flushed.retain(|standby, _| !frozen(standby));
         if let Some(seen) = &mut seen {
             seen.flushed.retain(|standby, _| !frozen(standby));
-            // A standby that is ahead of the fork briefly reports that it streams, longer on a slow machine (P12).
-            if expected.streams_from.is_none() && model.strays(m) {
+            // A standby whose WAL extends past the fork reports for a moment that it streams, longer on a
+            // slow machine (P12).
+            if expected.streams_from.is_none() && model.follows_other_branch(m) {
                 seen.streams_from = None;
             }
             let follows = expected.flushed.clone();
-            seen.flushed.retain(|standby, _| follows.contains_key(standby) || !model.strays(*standby));
+            seen.flushed
+                .retain(|standby, _| follows.contains_key(standby) || !model.follows_other_branch(*standby));
         }
         if seen.as_ref() != Some(&expected) {
             match seen {
@@ -152,13 +160,13 @@ pub(crate) fn differences(model: &Model, look: &Observation) -> String {
             }
         }
     }
-    for standby in &look.in_flight {
-        if !servers.is_frozen(*standby) && !model.strays(*standby) {
+    for standby in &observed.in_flight {
+        if !servers.is_frozen(*standby) && !model.follows_other_branch(*standby) {
             differs(format!("what {standby} is sent"), &"has arrived", &"is on its way");
         }
     }
     for (row, outcome) in servers.outcomes() {
-        let seen = look.outcomes.get(&row).copied().flatten();
+        let seen = observed.outcomes.get(&row).copied().flatten();
         if seen != Some(outcome) {
             differs(format!("row {row}"), &outcome, &seen);
         }

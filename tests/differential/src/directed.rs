@@ -1,20 +1,20 @@
-//! Fixed sequences of operations that check each fact that the model relies on.
+//! Fixed sequences of operations that check each fact about PostgreSQL that the model relies on.
 //!
-//! Random sequences may miss simple cases, so these always run, on every major version. The tests here show that each
-//! deliberate error in the model ([`Misreading`]) changes the expected result of a sequence, so a wrong model differs
-//! from real servers. No operation is skipped, even if the model does not allow it.
+//! Random sequences may miss simple cases, so these always run, on every major version. The tests here show
+//! that each deliberate error in the model ([`Misreading`]) changes the expected result of a sequence, so a
+//! wrong model differs from real servers. No operation is skipped, even if the model does not allow it.
 //!
 //! [`Misreading`]: sim::misreading::Misreading
 
 use std::collections::BTreeSet;
 
 use crate::compare::differences;
-use crate::observation::Observation;
+use crate::observation::RealState;
 use crate::operation::{Model, Operation, WantedNames};
-use crate::plan::Plan;
+use crate::plan::OperationPlan;
 
 fn any(acks: u32, members: &[usize]) -> WantedNames {
-    WantedNames::Any(acks, members.iter().copied().collect::<BTreeSet<usize>>())
+    WantedNames::Any(acks, members.iter().copied().collect())
 }
 
 fn write(row: u32, on: usize) -> Operation {
@@ -30,11 +30,11 @@ fn promote(m: usize, above: u32, names: WantedNames) -> Operation {
 }
 
 /// All sequences, each with its title.
-pub fn sequences() -> Vec<(&'static str, Plan)> {
-    let plan = |servers, operations| Plan { seed: 0, servers, operations, misreading: None };
+pub fn sequences() -> Vec<(&'static str, OperationPlan)> {
+    let plan = |servers, operations| OperationPlan { seed: 0, servers, operations, misreading: None };
     vec![
         ("who is waited for", plan(3, who_is_waited_for())),
-        ("P5, a checkpointer that stands still", plan(2, names_in_force())),
+        ("P5, a checkpointer that stands still", plan(2, names_take_effect())),
         ("P1, P6, a commit that waits", plan(3, a_commit_that_waits())),
         ("P23, a fast stop", plan(2, a_fast_stop())),
         ("P11, planted history goes with a rewind", plan(2, planted())),
@@ -77,7 +77,7 @@ fn a_pause() -> Vec<Operation> {
     ]
 }
 
-fn names_in_force() -> Vec<Operation> {
+fn names_take_effect() -> Vec<Operation> {
     use Operation::{Hold, Names, Release};
     vec![
         Hold { m: 0 },
@@ -159,9 +159,10 @@ fn ahead_of_the_fork() -> Vec<Operation> {
     ]
 }
 
-/// The first difference between this plan's wrong model and the correct model, with the operation that caused it.
-pub fn shows(plan: &Plan) -> Option<String> {
-    let (mut right, mut wrong) = (Plan { misreading: None, ..plan.clone() }.model(), plan.model());
+/// The first difference between this plan's wrong model and the correct model, with the operation that caused
+/// it.
+pub fn first_difference(plan: &OperationPlan) -> Option<String> {
+    let (mut right, mut wrong) = (OperationPlan { misreading: None, ..plan.clone() }.model(), plan.model());
     plan.operations.iter().find_map(|operation| {
         right.apply(operation);
         wrong.apply(operation);
@@ -170,11 +171,11 @@ pub fn shows(plan: &Plan) -> Option<String> {
     })
 }
 
-/// What real servers would show if this model were right.
-fn settled_observation(model: &Model) -> Observation {
+/// Returns the observation that real servers would give if this model were right.
+fn settled_observation(model: &Model) -> RealState {
     let servers = &model.servers;
     let seen = |m: usize| (!servers.is_frozen(m)).then(|| servers.seen(m));
-    Observation {
+    RealState {
         servers: (0..servers.count()).map(seen).collect(),
         in_flight: BTreeSet::new(),
         outcomes: servers.outcomes().into_iter().map(|(row, outcome)| (row, Some(outcome))).collect(),
@@ -191,21 +192,20 @@ mod tests {
         let unseen: Vec<Misreading> = Misreading::ALL
             .into_iter()
             .filter(|misreading| {
-                let found = sequences().into_iter().find_map(|(name, plan)| {
-                    let text = shows(&Plan { misreading: Some(*misreading), ..plan })?;
-                    println!("{misreading:?}: {name}, {text}");
-                    Some(())
-                });
-                found.is_none()
+                !sequences().into_iter().any(|(name, plan)| {
+                    let difference =
+                        first_difference(&OperationPlan { misreading: Some(*misreading), ..plan });
+                    difference.inspect(|text| println!("{misreading:?}: {name}, {text}")).is_some()
+                })
             })
             .collect();
         assert!(unseen.is_empty(), "unseen: {unseen:?}");
     }
 
     #[test]
-    fn the_right_model_expects_what_it_expects() {
+    fn the_correct_model_shows_no_difference() {
         for (name, plan) in sequences() {
-            assert_eq!(shows(&plan), None, "{name}");
+            assert_eq!(first_difference(&plan), None, "{name}");
         }
     }
 }

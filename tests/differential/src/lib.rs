@@ -1,14 +1,18 @@
-//! The simulator's model of PostgreSQL against real servers.
+//! Compares the simulator's model of PostgreSQL with real servers.
 //!
-//! The same random operations are done to both (`plan`, `operation`), and after each of them everything that can be
-//! seen must become equal: what every server is doing, its timeline, history and control file's timeline, the rows that
-//! a new session reads, who streams from whom, how many rows each standby has confirmed as flushed, and what became of
-//! every transaction (`observation`, `compare`). The model says what is seen when everything has settled; the real servers
-//! have a generous bound to get there, so that no machine is too slow.
+//! The same random operations are applied to both (`plan`, `operation`). After each operation, all observable
+//! state must become equal (`observation`, `compare`):
 //!
-//! A difference is shrunk to the operations that it needs. `cargo xtask differential --seed N` shows one sequence,
-//! `--sequences 500` is the long form. The real servers are right
-//! (`docs/decisions/0009-where-the-model-differed.md`); the differences that remain are in `docs/protocol-tests.md`.
+//! - each server's state, timeline, timeline history, and the timeline in its control file;
+//! - the rows that a new session reads, and the outcome of every transaction;
+//! - each standby's upstream, and how many rows the standby has confirmed as flushed.
+//!
+//! The model gives the settled state at once. Real servers get a generous timeout to reach it, so that a slow
+//! machine does not fail the test. A plan that shows a difference is shrunk to the operations that cause it.
+//!
+//! `cargo xtask differential --seed N` shows one sequence, and `--sequences 500` is a long run. When the two
+//! differ, the model must be corrected (`docs/decisions/0009-where-the-model-differed.md`).
+//! `docs/protocol-tests.md` lists the remaining differences.
 
 mod client;
 pub mod compare;

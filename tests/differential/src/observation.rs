@@ -1,15 +1,16 @@
-//! What can be observed of real servers, in the terms of the model.
+//! Observes the real servers, and describes their state in the terms of the model.
 //!
 //! A value that cannot be read now is `None`, which never matches the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use postgres::replication_connection::ReplicationConnection;
 use sim::servers::{Doing, Outcome, Seen};
 use tokio_postgres::Row;
 
 use crate::real_servers::RealServers;
-use crate::server::{BOUND, Server};
+use crate::server::{RealServer, STEP_TIMEOUT};
 
 const QUERY: &str = "\
 SELECT pg_is_in_recovery(),
@@ -25,29 +26,29 @@ SELECT pg_is_in_recovery(),
        CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_flush_lsn() - '0/0')::bigint END";
 
 #[derive(Debug)]
-pub struct Observation {
-    /// Each server; none when it is frozen, or what it says makes no sense at the moment.
+pub struct RealState {
+    /// The state of each server, or `None` if it is frozen or its state could not be read.
     pub servers: Vec<Option<Seen>>,
-    /// Standbys that have not flushed yet what their primary has.
+    /// The standbys that have not yet flushed all WAL that their primary has flushed.
     pub in_flight: BTreeSet<usize>,
     /// The outcome of each transaction; `None` while it is unknown.
     pub outcomes: BTreeMap<u32, Option<Outcome>>,
 }
 
 impl RealServers {
-    /// Observes every server and every client.
-    pub async fn observe(&mut self) -> Observation {
+    pub async fn observe(&mut self) -> RealState {
         let (mut waiting, mut in_flight) = (BTreeSet::new(), BTreeSet::new());
         let mut servers = Vec::new();
         for m in 0..self.servers.len() {
             let seen =
-                tokio::time::timeout(BOUND, self.observe_server(m, &mut waiting, &mut in_flight)).await;
+                tokio::time::timeout(STEP_TIMEOUT, self.observe_server(m, &mut waiting, &mut in_flight))
+                    .await;
             servers.push(seen.ok().and_then(Result::ok));
         }
-        let outcome = |(row, client): (&u32, &crate::client::Client)| {
+        let outcome = |(row, client): (&u32, &crate::client::TransactionClient)| {
             (*row, client.outcome(waiting.contains(&(client.on, client.pid))))
         };
-        Observation { servers, in_flight, outcomes: self.clients.iter().map(outcome).collect() }
+        RealState { servers, in_flight, outcomes: self.clients.iter().map(outcome).collect() }
     }
 
     async fn observe_server(
@@ -69,7 +70,7 @@ impl RealServers {
         };
         if !server.is_running() {
             seen.doing = Doing::Down;
-            seen.control = control(server).await?;
+            seen.control = control_file_timeline(server).await?;
             return Ok(seen);
         }
         let row = match server.session().await {
@@ -85,11 +86,7 @@ impl RealServers {
             (Some(hex), _) => u32::from_str_radix(&hex, 16)?,
             (None, Some(timeline)) => u32::try_from(timeline)?,
             (None, None) => {
-                postgres::replication_connection::ReplicationConnection::new(&server.layout)
-                    .identify_system(BOUND)
-                    .await?
-                    .timeline
-                    .0
+                ReplicationConnection::new(&server.layout).identify_system(STEP_TIMEOUT).await?.timeline.0
             }
         };
         seen.timeline = Some(timeline);
@@ -97,7 +94,7 @@ impl RealServers {
         server.hold_writer().await?;
         let port: Option<i32> = row.try_get(3)?;
         seen.streams_from = match port {
-            Some(port) => self.behind(m, u16::try_from(port)?),
+            Some(port) => self.server_behind_port(m, u16::try_from(port)?),
             None => None,
         };
         let pids: Vec<i32> = row.try_get(4)?;
@@ -109,8 +106,9 @@ impl RealServers {
             for line in text.lines().filter(|line| !line.is_empty()) {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
-                let end = lsn(words.next().context("no position")?).context("no position")?;
-                // Skip planted timelines, which are empty: whether the startup process saw them depends on timing.
+                let end = parse_lsn(words.next().context("no position")?).context("no position")?;
+                // Skip the empty timelines of history files that were planted before a promotion. Whether the
+                // startup process saw them depends on timing.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }
@@ -118,12 +116,12 @@ impl RealServers {
                 seen.history.push((parent, before.count()));
             }
         }
-        self.confirmed(m, &row, &pids, &mut seen, in_flight)?;
+        self.record_flushed(m, &row, &pids, &mut seen, in_flight)?;
         Ok(seen)
     }
 
-    /// How many of the rows in this primary's log each standby has flushed.
-    fn confirmed(
+    /// Records for each standby how many of the rows in this primary's WAL it has flushed.
+    fn record_flushed(
         &self,
         m: usize,
         row: &Row,
@@ -152,14 +150,14 @@ impl RealServers {
     }
 }
 
-/// The control file's timeline of a server that does not run.
-async fn control(server: &Server) -> Result<u32> {
-    let said = server.program("pg_controldata", &[server.layout.data().display().to_string()]).await?;
-    let line = said.lines().find_map(|line| line.strip_prefix("Latest checkpoint's TimeLineID:"));
+/// Reads the timeline from the control file of a stopped server.
+async fn control_file_timeline(server: &RealServer) -> Result<u32> {
+    let output = server.program("pg_controldata", &[&server.layout.data().display().to_string()]).await?;
+    let line = output.lines().find_map(|line| line.strip_prefix("Latest checkpoint's TimeLineID:"));
     Ok(line.context("pg_controldata says no timeline")?.trim().parse()?)
 }
 
-fn lsn(text: &str) -> Option<u64> {
+fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
 }

@@ -1,8 +1,8 @@
 //! The operations of a plan, and their effect on the model.
 //!
-//! Also decides when an operation is allowed. It excludes cases that no agent causes and PostgreSQL leaves undefined:
-//! joining two different logs on one timeline (I11), starting a standby that has fetched another branch's history
-//! (P12), and cascading standbys.
+//! Also decides when an operation is allowed. It excludes cases that no agent causes and PostgreSQL leaves
+//! undefined: joining two different logs on one timeline (I11), starting a standby that has fetched another
+//! branch's history (P12), and cascading standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,57 +11,57 @@ use ha::Names;
 use sim::misreading::Misreading;
 use sim::servers::{Doing, Outcome, Seen, Servers};
 
-/// `synchronous_standby_names`.
+/// A value of `synchronous_standby_names`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WantedNames {
-    /// Empty.
+    /// Empty, so commits wait for no standby.
     Alone,
-    /// A standby that does not exist.
+    /// The name of a standby that does not exist, so commits wait forever.
     Nobody,
-    /// So many of these servers.
+    /// `ANY n (…)` of these servers.
     Any(u32, BTreeSet<usize>),
 }
 
-/// One operation. Servers are numbers from 0, rows are numbers from 1.
+/// One operation. Servers (`m`, `on`, `of`, `from`) are numbered from 0, and rows from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// A client writes a row and commits; a weak commit asks for no standby.
+    /// A client writes a row and commits. A weak commit does not wait for standbys.
     Write { row: u32, on: usize, weak: bool },
     /// A client writes a row and does not commit.
     Begin { row: u32, on: usize },
     /// A client commits its open transaction.
     Commit { row: u32 },
-    /// The wait of a commit is cancelled.
+    /// Cancels a commit's wait for standbys.
     Cancel { row: u32 },
-    /// The session of a commit that waits is ended.
+    /// Terminates the session of a waiting commit.
     Terminate { row: u32 },
     /// Sets `synchronous_standby_names` and reloads.
     Names { on: usize, names: WantedNames },
-    /// A stop, fast or immediate.
+    /// Stops a server in fast or immediate mode.
     Stop { m: usize, fast: bool },
-    /// Every process is killed.
+    /// Kills every process of a server.
     Kill { m: usize },
-    /// A start without `standby.signal`.
+    /// Starts a server without `standby.signal`.
     StartPrimary { m: usize, names: WantedNames },
-    /// A start with `standby.signal`.
+    /// Starts a server with `standby.signal`.
     StartStandby { m: usize, of: Option<usize> },
-    /// A running standby streams from another server.
+    /// Points a running standby to another upstream.
     Follow { m: usize, of: usize },
-    /// A running standby streams from nobody.
+    /// Stops a running standby's streaming.
     Detach { m: usize },
-    /// Nothing passes between two servers any more.
+    /// Cuts the link between two servers.
     Cut { a: usize, b: usize },
     /// Restores the link between two servers.
     Mend { a: usize, b: usize },
-    /// A promotion, with so many history files planted before (P11).
+    /// Promotes a standby. First writes `above` history files, which make it skip that many timelines (P11).
     Promote { m: usize, above: u32, names: WantedNames },
-    /// `pg_rewind`.
+    /// Runs `pg_rewind`.
     Rewind { m: usize, from: usize },
-    /// `pg_basebackup`.
+    /// Replaces the data directory with a `pg_basebackup`.
     Clone { m: usize, from: usize },
-    /// Replay is paused.
+    /// Pauses WAL replay.
     Pause { m: usize },
-    /// Replay goes on.
+    /// Resumes WAL replay.
     Resume { m: usize },
     /// Suspends the checkpointer of a primary.
     Hold { m: usize },
@@ -115,24 +115,25 @@ impl fmt::Display for Operation {
     }
 }
 
-/// The modelled servers, and what only the test knows of them.
+/// The modeled servers, and the history that the test needs to decide which operations are allowed.
 #[derive(Debug)]
 pub struct Model {
     pub servers: Servers,
-    /// Rewound or cloned and not started since: the next start must be as a standby that streams.
+    /// Servers that were rewound or cloned and not started since. They must start as streaming standbys.
     fresh: BTreeSet<usize>,
-    /// Has tried to stream from another branch (P12) and knows its history.
+    /// Standbys that have tried to stream from another branch, and so have fetched its history file (P12).
     strayed: BTreeSet<usize>,
-    /// Has been a primary since its last rewind or clone, so it may hold background WAL that the model lacks.
+    /// Servers that have been a primary since their last rewind or clone. They may hold WAL of background
+    /// processes, which the model lacks.
     led: BTreeSet<usize>,
-    /// Commits that have ever waited.
+    /// The rows whose commit has ever waited for standbys.
     waited: BTreeSet<u32>,
-    /// Those of them that had waited before a standby's last start.
-    late: BTreeMap<usize, BTreeSet<u32>>,
+    /// For each standby, the content of `waited` when it last started.
+    waited_at_start: BTreeMap<usize, BTreeSet<u32>>,
 }
 
 impl Model {
-    /// The first server is a primary, the others stream from it.
+    /// Server 0 starts as the primary, and all other servers stream from it.
     pub fn new(servers: usize, seed: u64, misreading: Option<Misreading>) -> Self {
         Self {
             servers: Servers::new(servers, seed, misreading),
@@ -140,7 +141,7 @@ impl Model {
             strayed: BTreeSet::new(),
             led: BTreeSet::from([0]),
             waited: BTreeSet::new(),
-            late: BTreeMap::new(),
+            waited_at_start: BTreeMap::new(),
         }
     }
 
@@ -157,7 +158,7 @@ impl Model {
             WantedNames::Alone | WantedNames::Nobody => true,
         };
         // If a frozen standby's upstream stops, the WAL in flight may or may not arrive.
-        let holds_frozen =
+        let has_frozen_standby =
             |m: usize| (0..count).any(|s| servers.is_frozen(s) && servers.upstream(s) == Some(m));
         let runs = |m: usize| m < count && servers.doing(m) != Doing::Down;
         match operation {
@@ -168,16 +169,17 @@ impl Model {
             }
             // Waiting commits are released only when a standby reports, and a frozen standby does not report.
             Operation::Names { on, names: wanted } => {
-                is(*on, Doing::Primary) && names(*on, wanted) && !holds_frozen(*on)
+                is(*on, Doing::Primary) && names(*on, wanted) && !has_frozen_standby(*on)
             }
-            Operation::Stop { m, .. } => runs(*m) && !servers.is_frozen(*m) && !holds_frozen(*m),
-            Operation::Kill { m } => runs(*m) && !holds_frozen(*m),
+            Operation::Stop { m, .. } => runs(*m) && !servers.is_frozen(*m) && !has_frozen_standby(*m),
+            Operation::Kill { m } => runs(*m) && !has_frozen_standby(*m),
             Operation::StartPrimary { m, names: wanted } => {
                 is(*m, Doing::Down)
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // After a timeline switch, a standby may start on either timeline, depending on page flushes.
+                    // After a timeline switch, a standby may start on either timeline, depending on page
+                    // flushes.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -200,8 +202,8 @@ impl Model {
                     && !self.led.contains(m)
             }
             Operation::Detach { m } => is(*m, Doing::Standby) && servers.upstream(*m).is_some(),
-            Operation::Cut { a, b } => self.reaches(*a, *b) && servers.linked(*a, *b),
-            Operation::Mend { a, b } => self.reaches(*a, *b) && !servers.linked(*a, *b),
+            Operation::Cut { a, b } => self.is_changeable_link(*a, *b) && servers.linked(*a, *b),
+            Operation::Mend { a, b } => self.is_changeable_link(*a, *b) && !servers.linked(*a, *b),
             Operation::Promote { m, names: wanted, .. } => {
                 is(*m, Doing::Standby) && names(*m, wanted) && !self.strayed.contains(m)
             }
@@ -210,11 +212,12 @@ impl Model {
                 m != from
                     && is(*m, Doing::Down)
                     && is(*from, Doing::Primary)
-                    // Of two leaders the later one is on the higher timeline (§4 step 5). The other way round `pg_rewind` leaves a
-                    // segment of the higher one behind, in which an agent would see WAL that is still to be replayed.
+                    // A later leader always has the higher timeline, so rewind only upward. A rewind to a
+                    // lower timeline leaves a segment of the higher one behind, which an agent would take for
+                    // unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
-                    // A directory behind the fork is not rewound, it follows; `pg_rewind` would recover it first, and that
-                    // writes a checkpoint.
+                    // A directory that ends before the fork only needs to follow. `pg_rewind` would first
+                    // recover it, which writes a checkpoint.
                     && servers.diverges(*m, *from)
                     // The copy cannot start without WAL that the source has not flushed yet.
                     && servers.data(*from).is_some_and(|data| data.wal.flushed == data.wal.end())
@@ -224,10 +227,11 @@ impl Model {
             Operation::Clone { m, from } => m != from && is(*m, Doing::Down) && is(*from, Doing::Primary),
             Operation::Pause { m } => is(*m, Doing::Standby) && !servers.is_paused(*m),
             Operation::Resume { m } => is(*m, Doing::Standby) && servers.is_paused(*m),
-            // Directed sequences only: whatever needs a checkpoint would wait for it.
+            // Only fixed sequences suspend the checkpointer, because a random operation that needs a
+            // checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
-            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. A paused standby
-            // would not reconnect.
+            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. A
+            // paused standby would not reconnect.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)
@@ -237,12 +241,12 @@ impl Model {
         }
     }
 
-    fn reaches(&self, a: usize, b: usize) -> bool {
+    fn is_changeable_link(&self, a: usize, b: usize) -> bool {
         let count = self.servers.count();
         a < b && b < count && !self.servers.is_frozen(a) && !self.servers.is_frozen(b)
     }
 
-    /// The names as the model says them.
+    /// Converts server numbers to the incarnations by which the model names standbys.
     pub fn names(&self, wanted: &WantedNames) -> Names {
         match wanted {
             WantedNames::Alone => Names::Alone,
@@ -256,7 +260,6 @@ impl Model {
 
     /// Applies the operation and lets the model settle.
     pub fn apply(&mut self, operation: &Operation) {
-        let of = |wanted: &WantedNames| self.names(wanted);
         match operation {
             Operation::Write { row, on, weak } => {
                 self.servers.begin(*row, *on);
@@ -266,40 +269,27 @@ impl Model {
             Operation::Commit { row } => self.servers.commit(*row, false),
             Operation::Cancel { row } => self.servers.cancel(*row, false),
             Operation::Terminate { row } => self.servers.cancel(*row, true),
-            Operation::Names { on, names } => {
-                let names = of(names);
-                self.servers.set_names(*on, names);
-            }
+            Operation::Names { on, names } => self.servers.set_names(*on, self.names(names)),
             Operation::Stop { m, fast: true } => self.servers.stop(*m),
             Operation::Stop { m, fast: false } | Operation::Kill { m } => self.servers.kill(*m),
-            Operation::StartPrimary { m, names } => {
-                let names = of(names);
-                self.servers.start_primary(*m, names);
-            }
+            Operation::StartPrimary { m, names } => self.servers.start_primary(*m, self.names(names)),
             Operation::StartStandby { m, of } => {
                 self.servers.start_standby(*m, *of);
                 self.fresh.remove(m);
-                self.late.insert(*m, self.waited.clone());
+                self.waited_at_start.insert(*m, self.waited.clone());
             }
             Operation::Follow { m, of } => self.servers.follow(*m, *of),
             Operation::Detach { m } => self.servers.detach(*m),
             Operation::Cut { a, b } => self.servers.link(*a, *b, false),
             Operation::Mend { a, b } => self.servers.link(*a, *b, true),
-            Operation::Promote { m, above, names } => {
-                let names = of(names);
-                self.servers.promote(*m, *above, names);
-            }
+            Operation::Promote { m, above, names } => self.servers.promote(*m, *above, self.names(names)),
             Operation::Rewind { m, from } => {
                 self.servers.rewind(*m, *from);
-                self.fresh.insert(*m);
-                self.led.remove(m);
-                self.strayed.remove(m);
+                self.mark_as_fresh_copy(*m);
             }
             Operation::Clone { m, from } => {
                 self.servers.clone_from(*m, *from);
-                self.fresh.insert(*m);
-                self.led.remove(m);
-                self.strayed.remove(m);
+                self.mark_as_fresh_copy(*m);
             }
             Operation::Pause { m } => self.servers.pause(*m, true),
             Operation::Resume { m } => self.servers.pause(*m, false),
@@ -314,30 +304,37 @@ impl Model {
             if self.servers.doing(m) == Doing::Primary {
                 self.led.insert(m);
             }
-            if self.strays(m) {
+            if self.follows_other_branch(m) {
                 self.strayed.insert(m);
             }
         }
     }
 
-    /// What is seen of a server, given the rows that its reader got.
+    fn mark_as_fresh_copy(&mut self, m: usize) {
+        self.fresh.insert(m);
+        self.led.remove(&m);
+        self.strayed.remove(&m);
+    }
+
+    /// Returns the expected state of server `m`, given the rows that were `read` from the real one.
     ///
-    /// A standby that started from a checkpoint during which a commit waited knows that commit, and shows it only after
-    /// another transaction has ended: the checkpoint's list of running transactions ends before it.
-    pub fn expects(&self, m: usize, read: &BTreeSet<u32>) -> Seen {
+    /// A standby may hide a commit that was waiting during the checkpoint from which it started. That
+    /// checkpoint's list of running transactions ends before the commit, so the row becomes visible only
+    /// after another transaction has ended. Such rows are expected only if they were read.
+    pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> Seen {
         let seen = self.servers.seen(m);
-        let late = self.late.get(&m).filter(|_| seen.doing == Doing::Standby);
+        let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);
         let hidden: BTreeSet<u32> =
-            late.into_iter().flatten().filter(|row| !read.contains(row)).copied().collect();
+            waited_at_start.into_iter().flatten().filter(|row| !read.contains(row)).copied().collect();
         if hidden.is_empty() { seen } else { self.servers.seen_without(m, &hidden) }
     }
 
     /// Whether this standby tries to stream from a primary from which it has diverged (P12).
-    pub fn strays(&self, m: usize) -> bool {
+    pub fn follows_other_branch(&self, m: usize) -> bool {
         self.reachable_upstream(m).is_some_and(|p| self.servers.diverges(m, p))
     }
 
-    /// A running standby's upstream, when it is a primary that can be reached.
+    /// Returns a standby's upstream if that is a reachable primary.
     fn reachable_upstream(&self, m: usize) -> Option<usize> {
         let p = self.servers.upstream(m)?;
         (self.servers.doing(p) == Doing::Primary && self.servers.linked(m, p)).then_some(p)
@@ -354,8 +351,8 @@ impl Model {
                 return true;
             };
             let beyond = ours.wal.at(ours.wal.common(&theirs.wal) + 1);
-            let glued = beyond.is_some_and(|rec| rec.timeline == theirs.wal.timeline().0);
-            !glued && !self.servers.conflicts(m, p)
+            let same_timeline = beyond.is_some_and(|rec| rec.timeline == theirs.wal.timeline().0);
+            !same_timeline && !self.servers.conflicts(m, p)
         })
     }
 }

@@ -1,6 +1,7 @@
-//! Creates random sequences of operations that are possible, and shorter ones from them.
+//! Generates random sequences of allowed operations, and filters shortened ones for shrinking.
 //!
-//! Commits, waits and broken streams are more likely than other operations. A seed always gives the same plan.
+//! Commits, waits and broken streams are more likely than other operations. A seed always gives the same
+//! plan.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +12,16 @@ use sim::servers::{Doing, Outcome};
 use crate::operation::{Model, Operation, WantedNames};
 
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct OperationPlan {
     pub seed: u64,
-    /// How many servers.
+    /// The number of servers.
     pub servers: usize,
     pub operations: Vec<Operation>,
-    /// An error in the model, to see whether it would be found.
+    /// A deliberate error in the model, to test that the comparison finds it.
     pub misreading: Option<Misreading>,
 }
 
-impl Plan {
+impl OperationPlan {
     pub fn new(seed: u64, length: usize) -> Self {
         let mut dice = Dice::new(seed);
         let servers = if dice.permille(650) { 3 } else { 2 };
@@ -29,55 +30,53 @@ impl Plan {
         let mut row = 0;
         let mut misses = 0;
         while plan.operations.len() < length && misses < 2_000 {
-            let operation = any(&mut dice, &model, row + 1);
-            if !model.allows(&operation) {
-                misses += 1;
-                continue;
-            }
-            model.apply(&operation);
-            if model.is_sound() {
-                row += u32::from(matches!(operation, Operation::Write { .. } | Operation::Begin { .. }));
-                plan.operations.push(operation);
+            let operation = random_operation(&mut dice, &model, row + 1);
+            let writes = matches!(operation, Operation::Write { .. } | Operation::Begin { .. });
+            if plan.push_if_allowed(&mut model, operation) {
+                row += u32::from(writes);
             } else {
                 misses += 1;
-                model = plan.model();
-                for operation in &plan.operations {
-                    model.apply(operation);
-                }
             }
         }
         plan
     }
 
-    /// The modelled servers at the beginning.
+    /// Returns the model in its initial state.
     pub fn model(&self) -> Model {
         Model::new(self.servers, self.seed, self.misreading)
     }
 
-    /// A plan of these operations, without those that are impossible in this sequence.
+    /// Returns a plan with these operations, except those that are not allowed at their position.
     #[must_use]
-    pub fn of(&self, operations: &[Operation]) -> Self {
+    pub fn with_operations(&self, operations: &[Operation]) -> Self {
         let mut plan = Self { operations: Vec::new(), ..*self };
         let mut model = plan.model();
         for operation in operations {
-            if !model.allows(operation) {
-                continue;
-            }
-            model.apply(operation);
-            if model.is_sound() {
-                plan.operations.push(operation.clone());
-            } else {
-                model = plan.model();
-                for operation in &plan.operations {
-                    model.apply(operation);
-                }
-            }
+            plan.push_if_allowed(&mut model, operation.clone());
         }
         plan
     }
+
+    /// Appends the operation and applies it to `model`, unless it is not allowed or makes the model unsound.
+    fn push_if_allowed(&mut self, model: &mut Model, operation: Operation) -> bool {
+        if !model.allows(&operation) {
+            return false;
+        }
+        model.apply(&operation);
+        if model.is_sound() {
+            self.operations.push(operation);
+            return true;
+        }
+        // The model cannot undo an operation, so replay the plan.
+        *model = self.model();
+        for operation in &self.operations {
+            model.apply(operation);
+        }
+        false
+    }
 }
 
-fn any_names(dice: &mut Dice, on: usize, count: usize) -> WantedNames {
+fn random_names(dice: &mut Dice, on: usize, count: usize) -> WantedNames {
     match dice.between(0, 9) {
         0 => WantedNames::Nobody,
         1..=3 => WantedNames::Alone,
@@ -89,7 +88,7 @@ fn any_names(dice: &mut Dice, on: usize, count: usize) -> WantedNames {
     }
 }
 
-fn any(dice: &mut Dice, model: &Model, row: u32) -> Operation {
+fn random_operation(dice: &mut Dice, model: &Model, row: u32) -> Operation {
     let servers = &model.servers;
     let count = servers.count();
     let m = dice.index(count);
@@ -112,11 +111,11 @@ fn any(dice: &mut Dice, model: &Model, row: u32) -> Operation {
         29..=31 => Operation::Commit { row: one(dice, &open) },
         32..=36 => Operation::Cancel { row: one(dice, &waiting) },
         37 => Operation::Terminate { row: one(dice, &waiting) },
-        38..=47 => Operation::Names { on: primary, names: any_names(dice, primary, count) },
+        38..=47 => Operation::Names { on: primary, names: random_names(dice, primary, count) },
         48..=51 => Operation::Stop { m, fast: true },
         52..=53 => Operation::Stop { m, fast: false },
         54..=57 => Operation::Kill { m },
-        58..=60 => Operation::StartPrimary { m: down, names: any_names(dice, down, count) },
+        58..=60 => Operation::StartPrimary { m: down, names: random_names(dice, down, count) },
         61..=65 => Operation::StartStandby { m: down, of: dice.permille(850).then_some(primary) },
         66..=69 => Operation::Follow { m: standby, of: primary },
         70..=71 => Operation::Detach { m: standby },
@@ -124,7 +123,7 @@ fn any(dice: &mut Dice, model: &Model, row: u32) -> Operation {
         77..=80 => Operation::Mend { a, b },
         81..=85 => {
             let above = if dice.permille(400) { 0 } else { u32::try_from(dice.between(0, 3)).unwrap_or(0) };
-            Operation::Promote { m: standby, above, names: any_names(dice, standby, count) }
+            Operation::Promote { m: standby, above, names: random_names(dice, standby, count) }
         }
         86..=90 => Operation::Rewind { m: down, from: primary },
         91 => Operation::Clone { m: down, from: primary },
@@ -140,11 +139,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_one_plan_and_a_plan_is_its_own_sieve() {
+    fn a_seed_gives_one_plan_whose_operations_are_all_allowed() {
         for seed in 0..20 {
-            let plan = Plan::new(seed, 20);
-            assert_eq!(plan.operations, Plan::new(seed, 20).operations);
-            assert_eq!(plan.operations, plan.of(&plan.operations).operations);
+            let plan = OperationPlan::new(seed, 20);
+            assert_eq!(plan.operations, OperationPlan::new(seed, 20).operations);
+            assert_eq!(plan.operations, plan.with_operations(&plan.operations).operations);
             assert!(plan.operations.len() > 10, "{:?}", plan.operations);
         }
     }

@@ -1,7 +1,7 @@
 //! Runs real PostgreSQL servers and applies the operations of a plan to them.
 //!
-//! An operation is done when PostgreSQL has certainly received it; its effect is observed later (`observation`). The
-//! servers must not be treated more gently than an agent would.
+//! An operation returns once PostgreSQL has certainly received it, and `observation` sees its effect later.
+//! The test must not treat the servers more gently than an agent would.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,36 +13,36 @@ use postgres::Binaries;
 use postgres::timeline_history::planted_files;
 use rustix::process::Signal;
 
-use crate::client::Client;
+use crate::client::TransactionClient;
 use crate::operation::{Model, Operation};
 use crate::relay::Relay;
-use crate::server::{BOUND, Server};
+use crate::server::{RealServer, STEP_TIMEOUT};
 
 #[derive(Debug)]
 pub struct RealServers {
-    pub(crate) servers: Vec<Server>,
-    pub(crate) clients: BTreeMap<u32, Client>,
+    pub(crate) servers: Vec<RealServer>,
+    pub(crate) clients: BTreeMap<u32, TransactionClient>,
     pub(crate) incarnations: Vec<Incarnation>,
-    /// `relays[from][to]`.
+    /// Indexed as `relays[standby][upstream]`.
     relays: Vec<Vec<Relay>>,
     cut: Vec<(usize, usize)>,
-    /// For each server, whether it was started as a primary or promoted. Relays are open only to these servers.
+    /// For each server, whether it was started as a primary or promoted. Relays are open only to these
+    /// servers.
     primaries: Vec<bool>,
 }
 
-/// A directory that all servers begin with, made once.
+/// Creates the data directory of which every server starts with a copy.
 pub async fn template(binaries: &Binaries, root: &Path) -> Result<PathBuf> {
     let data = root.join("template");
     let mut server = {
-        let words = ["--auth=trust", "--username=postgres", "--wal-segsize=1", "--no-sync", "-D"];
-        let mut words: Vec<String> = words.map(str::to_owned).to_vec();
-        words.push(data.display().to_string());
+        let path = data.display().to_string();
+        let words = ["--auth=trust", "--username=postgres", "--wal-segsize=1", "--no-sync", "-D", &path];
         let made = root.join("empty");
         std::fs::create_dir(&made).context("making a directory")?;
-        let server = Server::new(binaries, root, &made, 99)?;
+        let server = RealServer::new(binaries, root, &made, 99)?;
         server.program("initdb", &words).await?;
         std::fs::remove_dir(server.layout.data()).context("removing a directory")?;
-        crate::server::copy_below(&data, &server.layout.data())?;
+        crate::server::copy_directory(&data, &server.layout.data())?;
         server.layout.prepare().context("preparing a directory")?;
         server
     };
@@ -54,10 +54,10 @@ pub async fn template(binaries: &Binaries, root: &Path) -> Result<PathBuf> {
 }
 
 impl RealServers {
-    /// The first server is a primary that waits for nobody, the others stream from it.
+    /// Starts server 0 as a primary without synchronous standbys, and all other servers as its standbys.
     pub async fn new(binaries: &Binaries, template: &Path, root: &Path, model: &Model) -> Result<Self> {
         let count = model.servers.count();
-        let servers = (0..count).map(|m| Server::new(binaries, root, template, m));
+        let servers = (0..count).map(|m| RealServer::new(binaries, root, template, m));
         let servers = servers.collect::<Result<Vec<_>>>()?;
         let mut relays = Vec::new();
         for _ in 0..count {
@@ -78,11 +78,11 @@ impl RealServers {
     }
 
     /// Returns the server that standby `m` reaches through the relay on `port`.
-    pub(crate) fn behind(&self, m: usize, port: u16) -> Option<usize> {
+    pub(crate) fn server_behind_port(&self, m: usize, port: u16) -> Option<usize> {
         self.relays.get(m)?.iter().position(|relay| relay.port() == port)
     }
 
-    fn server(&mut self, m: usize) -> Result<&mut Server> {
+    fn server(&mut self, m: usize) -> Result<&mut RealServer> {
         self.servers.get_mut(m).with_context(|| format!("there is no server {m}"))
     }
 
@@ -151,10 +151,7 @@ impl RealServers {
                 if server.checkpointer.is_some() {
                     return Ok(());
                 }
-                // Backends wait for standbys only after the checkpointer has reloaded `synchronous_standby_names`.
-                // Run two checkpoints, because the first may have begun before that reload (P5).
-                server.execute("CHECKPOINT").await?;
-                server.execute("CHECKPOINT").await
+                server.sync_with_checkpointer().await
             }
             Operation::Stop { m, fast } => {
                 let stopped = self.server(*m)?.stop(if *fast { Signal::INT } else { Signal::QUIT }).await;
@@ -174,10 +171,7 @@ impl RealServers {
                 server.conninfo = conninfo;
                 server.reload().await
             }
-            Operation::Detach { m } => {
-                let paused = model.servers.is_paused(*m);
-                self.detach(*m, paused).await
-            }
+            Operation::Detach { m } => self.detach(*m, model.servers.is_paused(*m)).await,
             Operation::Cut { a, b } => {
                 self.cut.push((*a, *b));
                 self.route();
@@ -190,8 +184,8 @@ impl RealServers {
             }
             Operation::Promote { m, above, names } => {
                 if *above > 0 {
-                    // Stop streaming first, as an agent does: the history files that `promote` plants contain the end
-                    // of this server's WAL, so the WAL must not grow any more (P11).
+                    // Stop streaming first, as an agent does: the history files that `promote` plants contain
+                    // the end of this server's WAL, so the WAL must not grow any more (P11).
                     self.detach(*m, model.servers.is_paused(*m)).await?;
                 }
                 self.promote(*m, *above, named(names)).await?;
@@ -210,31 +204,20 @@ impl RealServers {
             Operation::Release { m } => {
                 let server = self.server(*m)?;
                 server.release_checkpointer();
-                server.execute("CHECKPOINT").await?;
-                server.execute("CHECKPOINT").await
+                server.sync_with_checkpointer().await
             }
-            Operation::Freeze { m } => {
-                let server = self.server(*m)?;
-                server.signal_all(Signal::STOP);
-                server.frozen = true;
-                Ok(())
-            }
-            Operation::Thaw { m } => {
-                let server = self.server(*m)?;
-                server.signal_all(Signal::CONT);
-                server.frozen = false;
-                Ok(())
-            }
+            Operation::Freeze { m } => self.server(*m).map(|server| server.set_frozen(true)),
+            Operation::Thaw { m } => self.server(*m).map(|server| server.set_frozen(false)),
         }
     }
 
-    fn client(&mut self, row: u32) -> Result<&mut Client> {
+    fn client(&mut self, row: u32) -> Result<&mut TransactionClient> {
         self.clients.get_mut(&row).with_context(|| format!("nobody writes row {row}"))
     }
 
     async fn begin(&mut self, row: u32, on: usize) -> Result<()> {
-        let run = self.server(on)?.layout.socket_directory().to_owned();
-        let client = tokio::time::timeout(BOUND, Client::begin(row, on, &run)).await;
+        let run = self.socket_directory(on)?;
+        let client = tokio::time::timeout(STEP_TIMEOUT, TransactionClient::begin(row, on, &run)).await;
         self.clients.insert(row, client.context("a client gets no answer")??);
         Ok(())
     }
@@ -245,8 +228,8 @@ impl RealServers {
         self.server(on)?.execute(&format!("SELECT {function}({pid})")).await
     }
 
-    /// Stops streaming, as an agent does for a seal. The startup process must reload the empty `primary_conninfo`
-    /// before the WAL receivers are ended; otherwise it could start a new one (P13).
+    /// Stops streaming, as an agent does before an election (a seal). The startup process must reload the
+    /// empty `primary_conninfo` before the WAL receivers are terminated, or it could start a new one (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();
@@ -268,8 +251,8 @@ impl RealServers {
         server.names = names;
         server.reload().await?;
         if above > 0 {
-            // Read the WAL to find its end, as an agent does: a server that has just started may report a received
-            // position that is too low or too high (P8, P11).
+            // Read the WAL to find its end, as an agent does: a server that has just started may report a
+            // received position that is too low or too high (P8, P11).
             let end = server.end_of_log().await?;
             let wal = server.layout.wal();
             let mut target = end.timeline.0 + above + 1;
@@ -279,62 +262,57 @@ impl RealServers {
             let planned = planted_files::plan(&wal, end.timeline, Timeline(target))?;
             planted_files::write(&wal, end, &planned)?;
             if above.is_multiple_of(2) {
-                // An agent reads the record again at this point. Simulate that delay, in which the startup process
-                // may find the planted history files.
-                tokio::time::sleep(NOTICES).await;
+                // An agent reads the record again at this point. Simulate that delay, in which the startup
+                // process may find the planted history files.
+                tokio::time::sleep(TIMELINE_DISCOVERY_DELAY).await;
             }
         }
         server.release_writer();
         server.execute("SELECT pg_promote(false)").await?;
         server.wait_for("SELECT NOT pg_is_in_recovery()").await?;
         server.hold_writer().await?;
-        server.execute("CHECKPOINT").await?;
-        server.execute("CHECKPOINT").await
+        server.sync_with_checkpointer().await
     }
 
     async fn rewind(&mut self, m: usize, from: usize) -> Result<()> {
-        let source = format!("host={} user=postgres dbname=postgres", self.run(from)?.display());
+        let source = format!("host={} user=postgres dbname=postgres", self.socket_directory(from)?.display());
         let server = self.server(m)?;
         let signal = server.layout.standby_signal();
         if signal.exists() {
             std::fs::remove_file(signal).context("removing standby.signal")?;
         }
         server.configure()?;
-        let words = [
-            "--target-pgdata".to_owned(),
-            server.layout.data().display().to_string(),
-            "--no-sync".to_owned(),
-        ];
-        let words = [&words[..], &[format!("--source-server={source}")]].concat();
+        let data = server.layout.data().display().to_string();
+        let words = ["--target-pgdata", &data, "--no-sync", &format!("--source-server={source}")];
         server.program("pg_rewind", &words).await.map(|_| ())
     }
 
     async fn clone_from(&mut self, m: usize, from: usize) -> Result<()> {
-        let source = self.run(from)?.display().to_string();
+        let source = self.socket_directory(from)?.display().to_string();
         let server = self.server(m)?;
         let data = server.layout.data();
         std::fs::remove_dir_all(&data).context("removing a directory")?;
         let data = data.display().to_string();
         let words = ["-D", &data, "-h", &source, "-U", "postgres", "-c", "fast", "-X", "stream", "--no-sync"];
-        server.program("pg_basebackup", &words.map(str::to_owned)).await.map(|_| ())
+        server.program("pg_basebackup", &words).await.map(|_| ())
     }
 
-    fn run(&mut self, m: usize) -> Result<PathBuf> {
+    fn socket_directory(&mut self, m: usize) -> Result<PathBuf> {
         Ok(self.server(m)?.layout.socket_directory().to_owned())
     }
 
-    /// The end of every server's log.
+    /// Returns the end of every server's log.
     pub fn logs(&self) -> String {
-        let one = |(m, server): (usize, &Server)| format!("--- log of {m}\n{}\n", server.log());
+        let one = |(m, server): (usize, &RealServer)| format!("--- log of {m}\n{}\n", server.log());
         self.servers.iter().enumerate().map(one).collect()
     }
 }
 
-/// A few times as long as a startup process takes to look for timelines again (`wal_retrieve_retry_interval`).
-const NOTICES: Duration = Duration::from_millis(400);
+/// Several times `wal_retrieve_retry_interval`, after which the startup process looks for new timelines.
+const TIMELINE_DISCOVERY_DELAY: Duration = Duration::from_millis(400);
 const PAUSED: &str = "SELECT pg_get_wal_replay_pause_state() = 'paused'";
 
-/// The value of `synchronous_standby_names`.
+/// Renders the value of `synchronous_standby_names`.
 fn rendered(names: &Names) -> String {
     match names {
         Names::Alone => String::new(),

@@ -1,7 +1,7 @@
-//! A connection from a standby to another server that can be cut.
+//! A TCP relay between a standby and its upstream, which lets a test cut their link.
 //!
-//! Each pair of servers has its own port, whose connections go to the socket of the other server. A relay that is cut
-//! ends all connections and accepts none.
+//! Each pair of servers has its own port, whose connections are forwarded to the upstream's Unix socket. A
+//! closed relay drops its open connections and every new one.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,7 +35,6 @@ impl Relay {
         self.port
     }
 
-    /// Opens the relay, or closes it and ends its connections.
     pub(crate) fn set_open(&self, open: bool) {
         self.open.send_replace(open);
     }

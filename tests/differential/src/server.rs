@@ -1,7 +1,7 @@
 //! Runs one real server.
 //!
-//! The settings are simple and fixed, since PostgreSQL is compared, not the configuration of the agent. No process may
-//! survive the test.
+//! The settings are simple and fixed, since PostgreSQL is compared, not the configuration of the agent. No
+//! process may survive the test.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use ha::Position;
 use postgres::command::waldump::WalReader;
+use postgres::replication_connection::ReplicationConnection;
+use postgres::seal::find_end_of_wal;
 use postgres::wal::SegmentSize;
 use postgres::{Binaries, Layout, Session};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-/// Bound of every step: generous, it only catches a hang.
-pub(crate) const BOUND: Duration = Duration::from_secs(30);
+/// The timeout of every step. It is generous because it only has to catch a hang.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct RealServer {
     pub(crate) binaries: Binaries,
     pub(crate) layout: Layout,
     /// `synchronous_standby_names`.
@@ -37,7 +39,6 @@ pub(crate) struct Server {
     pub(crate) checkpointer: Option<i32>,
 }
 
-/// What all servers have in common.
 const SETTINGS: &str = "\
 listen_addresses = ''
 shared_buffers = 16MB
@@ -56,14 +57,14 @@ lc_messages = C
 log_checkpoints = off
 ";
 
-impl Server {
-    /// A server with a copy of this directory.
+impl RealServer {
+    /// Prepares server number `m` with a copy of the data directory `template`.
     pub(crate) fn new(binaries: &Binaries, root: &Path, template: &Path, m: usize) -> Result<Self> {
         let (volume, run) = (root.join(format!("v{m}")), root.join(format!("r{m}")));
         std::fs::create_dir(&volume).context("making a volume")?;
         std::fs::create_dir(&run).context("making a socket's directory")?;
         let layout = Layout::new(volume).with_socket(run, postgres::layout::PORT);
-        copy_below(template, &layout.data())?;
+        copy_directory(template, &layout.data())?;
         layout.prepare().context("preparing a directory")?;
         Ok(Self {
             binaries: binaries.clone(),
@@ -79,7 +80,6 @@ impl Server {
         })
     }
 
-    /// Writes the settings.
     pub(crate) fn configure(&self) -> Result<()> {
         let mut text = SETTINGS.to_owned();
         let value = |value: &str| value.replace('\'', "''");
@@ -91,7 +91,7 @@ impl Server {
         std::fs::write(self.layout.data().join("postgresql.auto.conf"), "").context("writing settings")
     }
 
-    /// Starts it, with or without `standby.signal`; whether it comes up is seen later.
+    /// Starts the server, with or without `standby.signal`. Does not wait until it accepts connections.
     pub(crate) fn start(&mut self, standby: bool) -> Result<()> {
         let signal = self.layout.standby_signal();
         if standby {
@@ -119,16 +119,17 @@ impl Server {
         Ok(())
     }
 
-    /// Suspends the background writer. It logs the running transactions at unpredictable times, so a primary's WAL
-    /// would differ from its standby's although no client wrote. Then waits until the walwriter has flushed the WAL
-    /// written so far.
+    /// Suspends the background writer. It logs the running transactions at unpredictable times, so a
+    /// primary's WAL would differ from its standby's although no client wrote. Then waits until the walwriter
+    /// has flushed the WAL written so far.
     pub(crate) async fn hold_writer(&mut self) -> Result<()> {
         if self.writer.is_none() {
             self.writer = self.hold("background writer").await?;
             let start = Instant::now();
             let flushed =
                 "SELECT pg_is_in_recovery() OR pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()";
-            // Give up after a second: at a page boundary, the flush position never reaches the insert position.
+            // Give up after a second: at a page boundary, the flush position never reaches the insert
+            // position.
             while start.elapsed() < Duration::from_secs(1)
                 && !self.session().await?.query_one(flushed, &[]).await?.try_get::<_, bool>(0)?
             {
@@ -138,12 +139,13 @@ impl Server {
         Ok(())
     }
 
-    /// Resumes the background writer. On PostgreSQL 19, a promotion may wait until every process has noticed it.
+    /// Resumes the background writer. On PostgreSQL 19, a promotion may wait until every process has noticed
+    /// it.
     pub(crate) fn release_writer(&mut self) {
         send(self.writer.take(), Signal::CONT);
     }
 
-    /// Suspends the checkpointer, so that new `synchronous_standby_names` do not come into force (P5).
+    /// Suspends the checkpointer, so that a new `synchronous_standby_names` does not take effect (P5).
     pub(crate) async fn hold_checkpointer(&mut self) -> Result<()> {
         self.checkpointer = self.hold("checkpointer").await?;
         ensure!(self.checkpointer.is_some(), "there is no checkpointer");
@@ -154,14 +156,14 @@ impl Server {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Ends the walreceivers with SIGTERM, as an agent does for a seal: `pg_terminate_backend` cannot end them, and a
-    /// paused startup process does not.
+    /// Terminates the WAL receivers with SIGTERM, as an agent does before an election (a seal).
+    /// `pg_terminate_backend` cannot terminate them, and a paused startup process does not do it.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();
         while let Some(row) = self.session().await?.query_opt(QUERY, &[]).await? {
             send(Some(row.try_get::<_, i32>(0)?), Signal::TERM);
-            ensure!(start.elapsed() < BOUND, "a walreceiver does not end");
+            ensure!(start.elapsed() < STEP_TIMEOUT, "a walreceiver does not end");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -175,7 +177,7 @@ impl Server {
         send(pid, Signal::STOP);
         let start = Instant::now();
         while pid.and_then(|pid| stat(pid.try_into().ok()?)).is_some_and(|(state, _)| state != 'T') {
-            ensure!(start.elapsed() < BOUND, "the {kind} does not stop");
+            ensure!(start.elapsed() < STEP_TIMEOUT, "the {kind} does not stop");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         Ok(pid)
@@ -183,12 +185,11 @@ impl Server {
 
     /// The end of a detached standby's WAL, measured as an agent does.
     pub(crate) async fn end_of_log(&self) -> Result<Position> {
-        let session = Session::open(&self.layout, BOUND).await.context("opening a session")?;
+        let session = Session::open(&self.layout, STEP_TIMEOUT).await.context("opening a session")?;
         let segment = SegmentSize::new(1 << 20).context("a segment size")?;
         let reader = WalReader::new(&self.binaries, &self.layout.data(), segment);
-        let mut connection = postgres::replication_connection::ReplicationConnection::new(&self.layout);
-        Ok(postgres::seal::find_end_of_wal(&self.layout, &session, &mut connection, &reader, "", BOUND)
-            .await?)
+        let mut connection = ReplicationConnection::new(&self.layout);
+        Ok(find_end_of_wal(&self.layout, &session, &mut connection, &reader, "", STEP_TIMEOUT).await?)
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -200,21 +201,21 @@ impl Server {
         !ended
     }
 
-    /// Stops it and waits for its end.
+    /// Sends `signal` to the postmaster and waits until it has exited.
     pub(crate) async fn stop(&mut self, signal: Signal) -> Result<()> {
         self.session = None;
         let Some(mut child) = self.child.take() else { bail!("it does not run") };
         send(child.id(), signal);
         self.release_writer();
         self.release_checkpointer();
-        if let Ok(status) = tokio::time::timeout(BOUND, child.wait()).await {
+        if let Ok(status) = tokio::time::timeout(STEP_TIMEOUT, child.wait()).await {
             return status.map(|_| ()).context("waiting for a server's end");
         }
         self.child = Some(child);
-        bail!("it does not stop within {BOUND:?}")
+        bail!("it does not stop within {STEP_TIMEOUT:?}")
     }
 
-    /// Kills every process of it.
+    /// Kills the postmaster and all its children.
     pub(crate) async fn kill(&mut self) -> Result<()> {
         self.session = None;
         self.frozen = false;
@@ -227,14 +228,13 @@ impl Server {
         // Wait for the children: PostgreSQL refuses to start while they still use the shared memory.
         let start = Instant::now();
         while children.iter().any(|pid| is_alive(*pid)) {
-            ensure!(start.elapsed() < BOUND, "a process survives SIGKILL");
+            ensure!(start.elapsed() < STEP_TIMEOUT, "a process survives SIGKILL");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
     }
 
-    /// Sends every process of it this signal.
-    pub(crate) fn signal_all(&self, signal: Signal) {
+    fn signal_all(&self, signal: Signal) {
         let postmaster = self.child.as_ref().and_then(Child::id);
         send(postmaster, signal);
         for pid in children(postmaster) {
@@ -245,7 +245,19 @@ impl Server {
         }
     }
 
-    /// A session of the test's own.
+    pub(crate) fn set_frozen(&mut self, frozen: bool) {
+        self.signal_all(if frozen { Signal::STOP } else { Signal::CONT });
+        self.frozen = frozen;
+    }
+
+    /// Waits until the checkpointer has reloaded `synchronous_standby_names`, because only then do backends wait
+    /// for standbys. That takes two checkpoints, since the first may have begun before the reload (P5).
+    pub(crate) async fn sync_with_checkpointer(&mut self) -> Result<()> {
+        self.execute("CHECKPOINT").await?;
+        self.execute("CHECKPOINT").await
+    }
+
+    /// Returns the test's own session, and reconnects if it was closed.
     pub(crate) async fn session(&mut self) -> Result<&tokio_postgres::Client, tokio_postgres::Error> {
         let session = match self.session.take() {
             Some(session) if !session.is_closed() => session,
@@ -254,14 +266,14 @@ impl Server {
         Ok(self.session.insert(session))
     }
 
-    /// Statements on the test's own session, within [`BOUND`].
+    /// Runs statements on the test's own session, within [`STEP_TIMEOUT`].
     pub(crate) async fn execute(&mut self, sql: &str) -> Result<()> {
         let session = self.session().await.context("opening the test's session")?;
-        let done = tokio::time::timeout(BOUND, session.batch_execute(sql)).await;
+        let done = tokio::time::timeout(STEP_TIMEOUT, session.batch_execute(sql)).await;
         done.with_context(|| format!("no answer to {sql}"))?.with_context(|| sql.to_owned())
     }
 
-    /// Waits until a statement on the test's own session says true.
+    /// Repeats a query on the test's own session until it returns true.
     pub(crate) async fn wait_for(&mut self, sql: &str) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -271,13 +283,14 @@ impl Server {
             {
                 return Ok(());
             }
-            ensure!(self.is_running(), "it ended while this was waited for: {sql}");
-            ensure!(start.elapsed() < BOUND, "this does not come true: {sql}");
+            ensure!(self.is_running(), "the server exited before this became true: {sql}");
+            ensure!(start.elapsed() < STEP_TIMEOUT, "this does not come true: {sql}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Reloads; afterwards the postmaster has read the settings and has told every process.
+    /// Writes and reloads the settings. Returns when the postmaster has read them and has signaled every
+    /// child.
     pub(crate) async fn reload(&mut self) -> Result<()> {
         self.configure()?;
         let session = self.session().await.context("opening the test's session")?;
@@ -285,7 +298,8 @@ impl Server {
         let before: String = row.try_get(0)?;
         let start = Instant::now();
         loop {
-            // A new backend inherits the postmaster's load time. A second one is forked after all got SIGHUP.
+            // A new backend inherits the postmaster's load time. The postmaster forks the next one only after
+            // it has sent SIGHUP to all children.
             self.session = None;
             let loaded = format!("SELECT pg_conf_load_time() >= '{before}'");
             if self.session().await?.query_one(&loaded, &[]).await?.try_get::<_, bool>(0)? {
@@ -293,24 +307,23 @@ impl Server {
                 self.session().await?;
                 return Ok(());
             }
-            ensure!(start.elapsed() < BOUND, "the settings are not read");
+            ensure!(start.elapsed() < STEP_TIMEOUT, "the settings are not read");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 
     /// Runs a PostgreSQL program and returns its output. If it fails, the error contains the output.
-    pub(crate) async fn program(&self, name: &str, arguments: &[String]) -> Result<String> {
+    pub(crate) async fn program(&self, name: &str, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(self.binaries.program(name));
         command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(BOUND, command.output()).await.context("it does not end")?;
+        let output = tokio::time::timeout(STEP_TIMEOUT, command.output()).await.context("it does not end")?;
         let output = output.with_context(|| format!("running {name}"))?;
-        let said = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-        let all = said(&output.stdout) + &said(&output.stderr);
+        let decode = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
+        let all = decode(&output.stdout) + &decode(&output.stderr);
         ensure!(output.status.success(), "{name} {arguments:?} failed: {all}");
         Ok(all)
     }
 
-    /// The end of its log.
     pub(crate) fn log(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let noise =
@@ -321,7 +334,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for RealServer {
     fn drop(&mut self) {
         // SIGKILL also ends frozen processes.
         self.signal_all(Signal::KILL);
@@ -334,7 +347,7 @@ fn send(pid: Option<impl TryInto<i32>>, signal: Signal) {
     }
 }
 
-/// State and parent of a process.
+/// Returns the state letter and the parent PID of a process.
 fn stat(pid: u32) -> Option<(char, u32)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut words = stat.rsplit_once(')')?.1.split_whitespace();
@@ -345,21 +358,20 @@ fn is_alive(pid: u32) -> bool {
     stat(pid).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
 
-/// The kernel's list of a process's children.
+/// Finds the children of a process by scanning `/proc`.
 fn children(parent: Option<u32>) -> Vec<u32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|pid| parent.is_some() && stat(*pid).map(|(_, of)| of) == parent).collect()
 }
 
-/// Copies a directory.
-pub(crate) fn copy_below(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir(to).with_context(|| format!("making {}", to.display()))?;
     for entry in std::fs::read_dir(from).with_context(|| format!("reading {}", from.display()))? {
         let entry = entry.context("reading a directory")?;
         let target = to.join(entry.file_name());
         if entry.file_type().context("reading a directory")?.is_dir() {
-            copy_below(&entry.path(), &target)?;
+            copy_directory(&entry.path(), &target)?;
         } else {
             std::fs::copy(entry.path(), target).context("copying a file")?;
         }

@@ -1,6 +1,6 @@
-//! Random sequences of operations on the model and on real servers, of each major.
+//! Runs fixed and random sequences of operations on the model and on real servers of each major version.
 //!
-//! Runs where `cargo xtask test postgres` runs its servers' tests; without servers it says that it was skipped.
+//! `cargo xtask test postgres` provides the servers. Without servers, the test reports that it was skipped.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,34 +9,34 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use differential::compare::Lab;
+use differential::compare::Comparison;
 use differential::directed;
-use differential::plan::Plan;
+use differential::plan::OperationPlan;
 use postgres::Binaries;
 use sim::misreading::Misreading;
 
 /// Compares the model of PostgreSQL with real servers.
 #[derive(Parser)]
 struct Arguments {
-    /// Run this sequence only, and say what is done.
+    /// Run only the sequence of this seed, and print each operation.
     #[arg(long)]
     seed: Option<u64>,
-    /// The first sequence.
+    /// The seed of the first sequence.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// How many sequences.
+    /// The number of sequences.
     #[arg(long, default_value_t = 10)]
     sequences: u64,
-    /// Operations of each sequence.
+    /// The number of operations in each sequence.
     #[arg(long, default_value_t = 20)]
     length: usize,
-    /// Sequences at once.
+    /// How many sequences run concurrently.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
     /// Instead, check that a directed sequence finds each deliberate error in the model.
     #[arg(long)]
     misreadings: bool,
-    /// Show a difference as it was found, without leaving operations out.
+    /// Show a difference as it was found, without shrinking the sequence.
     #[arg(long)]
     whole: bool,
 }
@@ -57,16 +57,16 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 }
 
 /// Runs the sequence of this seed and returns the difference, if any.
-fn sequence(lab: &Lab, arguments: &Arguments, seed: u64) -> Result<Option<String>> {
-    let plan = Plan::new(seed, arguments.length);
+fn sequence(lab: &Comparison, arguments: &Arguments, seed: u64) -> Result<Option<String>> {
+    let plan = OperationPlan::new(seed, arguments.length);
     let shown = arguments.seed.is_some();
-    let tell = |line: &str| {
+    let report = |line: &str| {
         if shown {
             println!("{line}");
         }
     };
     runtime()?.block_on(async {
-        match lab.run(&plan, &tell).await? {
+        match lab.run(&plan, &report).await? {
             Some(found) if !arguments.whole => {
                 println!("seed {seed} on PostgreSQL {} differs; operations are left out", lab.major());
                 Ok(Some(lab.shrink(&plan, found).await?.1))
@@ -76,14 +76,13 @@ fn sequence(lab: &Lab, arguments: &Arguments, seed: u64) -> Result<Option<String
     })
 }
 
-/// One sequence to run.
 enum Job {
-    Directed(&'static str, Plan),
+    Directed(&'static str, OperationPlan),
     Seed(u64),
 }
 
 impl Job {
-    fn run(&self, lab: &Lab, arguments: &Arguments) -> Result<Option<String>> {
+    fn run(&self, lab: &Comparison, arguments: &Arguments) -> Result<Option<String>> {
         match self {
             Self::Directed(_, plan) => runtime()?.block_on(lab.run(plan, &|_| ())),
             Self::Seed(seed) => sequence(lab, arguments, *seed),
@@ -101,13 +100,15 @@ impl fmt::Display for Job {
 }
 
 /// Checks that real servers expose each deliberate error in the model.
-fn misreadings(lab: &Lab, passed: &AtomicU64, failed: &AtomicU64) -> Result<()> {
+fn misreadings(lab: &Comparison, passed: &AtomicU64, failed: &AtomicU64) -> Result<()> {
     for misreading in Misreading::ALL {
         let mut by = None;
         for (name, plan) in directed::sequences() {
-            let plan = Plan { misreading: Some(misreading), ..plan };
+            let plan = OperationPlan { misreading: Some(misreading), ..plan };
             // Run only the sequences in which the wrong model differs from the correct one.
-            if directed::shows(&plan).is_some() && runtime()?.block_on(lab.finds(&plan))? {
+            if directed::first_difference(&plan).is_some()
+                && runtime()?.block_on(lab.finds_difference(&plan))?
+            {
                 by = Some(name);
                 break;
             }
@@ -125,7 +126,7 @@ fn misreadings(lab: &Lab, passed: &AtomicU64, failed: &AtomicU64) -> Result<()> 
 fn run(arguments: &Arguments) -> Result<(u64, u64)> {
     let (passed, failed) = (AtomicU64::new(0), AtomicU64::new(0));
     for binaries in servers()? {
-        let lab = runtime()?.block_on(Lab::new(binaries))?;
+        let lab = runtime()?.block_on(Comparison::new(binaries))?;
         if arguments.misreadings {
             misreadings(&lab, &passed, &failed)?;
             continue;
@@ -143,19 +144,14 @@ fn run(arguments: &Arguments) -> Result<(u64, u64)> {
             for _ in 0..arguments.at_once {
                 scope.spawn(|| {
                     while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        match job.run(&lab, arguments) {
-                            Ok(None) => {
-                                passed.fetch_add(1, Ordering::Relaxed);
-                            }
-                            Ok(Some(difference)) => {
-                                failed.fetch_add(1, Ordering::Relaxed);
-                                println!("FAIL {job} differs\n{difference}====");
-                            }
-                            Err(error) => {
-                                failed.fetch_add(1, Ordering::Relaxed);
-                                println!("FAIL {job}: {error:#}");
-                            }
+                        let result = job.run(&lab, arguments);
+                        match &result {
+                            Ok(None) => {}
+                            Ok(Some(difference)) => println!("FAIL {job} differs\n{difference}===="),
+                            Err(error) => println!("FAIL {job}: {error:#}"),
                         }
+                        let counter = if matches!(result, Ok(None)) { &passed } else { &failed };
+                        counter.fetch_add(1, Ordering::Relaxed);
                     }
                 });
             }

@@ -1,4 +1,5 @@
-//! The servers without agents: copies of the directories of the members, on other addresses.
+//! The bare pair: two servers without agents, which run on copies of the members' directories and on other
+//! addresses.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -10,10 +11,11 @@ use anyhow::{Context, Result, ensure};
 use postgres::server::{StartCommand, remove_stale_files};
 use postgres::{Binaries, Layout};
 
-use super::pair::{Pair, streams};
-use super::{BOUND, LOOK};
+use super::pair::{AgentPair, has_quorum};
+use super::{HANG_TIMEOUT, POLL_INTERVAL};
+use crate::process::last_log_lines;
 
-struct Server {
+struct BareServer {
     layout: Layout,
     address: Ipv4Addr,
     log: PathBuf,
@@ -21,16 +23,21 @@ struct Server {
 }
 
 /// The running primary and standby. Dropping this kills both.
-pub(super) struct Bare {
-    primary: Server,
-    standby: Server,
+pub(super) struct BarePair {
+    primary: BareServer,
+    standby: BareServer,
 }
 
-impl Bare {
+impl BarePair {
     /// Copies the directories of the stopped members, starts servers on the copies and waits for the quorum.
     ///
     /// `upstream` is the standby's last `primary_conninfo`.
-    pub(super) async fn start(root: &Path, pair: &Pair, binaries: &Binaries, upstream: &str) -> Result<Self> {
+    pub(super) async fn start(
+        root: &Path,
+        pair: &AgentPair,
+        binaries: &Binaries,
+        upstream: &str,
+    ) -> Result<Self> {
         let (mut primary, mut standby) = (None, None);
         for member in &pair.members {
             ensure!(!member.runs(), "{} runs", member.name);
@@ -44,9 +51,10 @@ impl Bare {
             ensure!(copied.success(), "a volume cannot be copied");
             let layout = Layout::new(own.join("volume")).with_socket(own.join("run"), member.layout.port());
             ensure!(!layout.wal().is_symlink(), "the WAL is elsewhere and was not copied");
-            let follows = layout.standby_signal().exists();
-            let server = Server::start(&own, layout, beside(member.address), binaries, &elsewhere(upstream))?;
-            *(if follows { &mut standby } else { &mut primary }) = Some(server);
+            let is_standby = layout.standby_signal().exists();
+            let address = copy_address(member.address);
+            let server = BareServer::start(&own, layout, address, binaries, &copy_conninfo(upstream))?;
+            *(if is_standby { &mut standby } else { &mut primary }) = Some(server);
         }
         let bare = Self {
             primary: primary.context("none of the copies is a primary")?,
@@ -54,16 +62,17 @@ impl Bare {
         };
         let begun = Instant::now();
         loop {
-            let why = match streams(bare.primary()).await {
+            let why = match has_quorum(bare.primary()).await {
                 Ok(true) => return Ok(bare),
                 Ok(false) => "the standby is in no quorum".to_owned(),
                 Err(error) => format!("{error:#}"),
             };
-            let said = || {
-                format!("{}\nthe standby:\n{}", bare.primary.last_log_lines(), bare.standby.last_log_lines())
+            let logs = || {
+                let [primary, standby] = [&bare.primary, &bare.standby].map(|it| last_log_lines(&it.log));
+                format!("{primary}\nthe standby:\n{standby}")
             };
-            ensure!(begun.elapsed() < BOUND, "the bare pair does not come up: {why}\n{}", said());
-            tokio::time::sleep(LOOK).await;
+            ensure!(begun.elapsed() < HANG_TIMEOUT, "the bare pair does not come up: {why}\n{}", logs());
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -71,7 +80,6 @@ impl Bare {
         &self.primary.layout
     }
 
-    /// Where clients find the primary.
     pub(super) fn address(&self) -> Ipv4Addr {
         self.primary.address
     }
@@ -81,7 +89,7 @@ impl Bare {
     }
 }
 
-impl Server {
+impl BareServer {
     /// Starts a server with the copied configuration, overriding only its listen addresses and its upstream.
     fn start(
         own: &Path,
@@ -108,15 +116,9 @@ impl Server {
             .context("start a bare server")?;
         Ok(Self { layout, address, log, child })
     }
-
-    fn last_log_lines(&self) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
-    }
 }
 
-impl Drop for Server {
+impl Drop for BareServer {
     fn drop(&mut self) {
         // The postmaster's children notice its death at once and exit.
         let _ = self.child.kill();
@@ -125,12 +127,12 @@ impl Drop for Server {
 }
 
 /// The copy's address: 127.1.1.1 becomes 127.1.2.1.
-fn beside(member: Ipv4Addr) -> Ipv4Addr {
+fn copy_address(member: Ipv4Addr) -> Ipv4Addr {
     let [a, b, c, d] = member.octets();
     Ipv4Addr::new(a, b, c + 1, d)
 }
 
 /// Rewrites `conninfo` to point to the copy of the upstream server.
-fn elsewhere(conninfo: &str) -> String {
+fn copy_conninfo(conninfo: &str) -> String {
     conninfo.replace("hostaddr='127.1.1.", "hostaddr='127.1.2.")
 }

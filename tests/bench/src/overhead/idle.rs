@@ -6,19 +6,18 @@ use agent_tests::member::Member;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use super::pair::Pair;
-use crate::process::{self, Memory};
+use super::pair::AgentPair;
+use crate::process::{self, ProcessMemory};
 
 /// The resource usage of one idle process.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Idle {
+pub(super) struct IdleUsage {
     /// `agent` or `supervisor`.
     pub(super) process: String,
     #[serde(alias = "master")]
     pub(super) primary: bool,
-    /// Memory in KiB.
-    pub(super) memory: Memory,
+    pub(super) memory: ProcessMemory,
     /// The part of the resident memory that is not file-backed, in KiB.
     pub(super) anonymous: u64,
     /// CPU usage as a fraction of one core.
@@ -26,12 +25,12 @@ pub(super) struct Idle {
 }
 
 /// Measures every agent and supervisor over the period `during`.
-pub(super) async fn watch(pair: &Pair, primary: &str, during: Duration) -> Result<Vec<Idle>> {
+pub(super) async fn watch(pair: &AgentPair, primary: &str, during: Duration) -> Result<Vec<IdleUsage>> {
     let mut watched = Vec::new();
     for member in &pair.members {
         let supervisor = member.supervisor().with_context(|| format!("{} does not run", member.name))?;
         for (process, pid) in [("supervisor", supervisor), ("agent", agent(member, supervisor)?)] {
-            watched.push((member, process, pid, process::computed(pid)?));
+            watched.push((member, process, pid, process::cpu_time(pid)?));
         }
     }
     let begun = Instant::now();
@@ -40,13 +39,13 @@ pub(super) async fn watch(pair: &Pair, primary: &str, during: Duration) -> Resul
     watched
         .into_iter()
         .map(|(member, process, pid, before)| {
-            let computed = process::computed(pid)?.saturating_sub(before);
-            Ok(Idle {
+            let cpu_time = process::cpu_time(pid)?.saturating_sub(before);
+            Ok(IdleUsage {
                 process: process.to_owned(),
                 primary: member.name == primary,
                 memory: process::memory(pid)?,
                 anonymous: process::anonymous(pid)?,
-                cores: process::cores(computed, during),
+                cores: process::cores(cpu_time, during),
             })
         })
         .collect()

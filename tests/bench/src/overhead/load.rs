@@ -1,4 +1,4 @@
-//! pgbench: short transactions of many clients on a primary.
+//! Runs pgbench against a primary, and collects its throughput and latencies.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ use tokio::process::Command;
 
 use crate::percentiles::percentile;
 
-/// How long pgbench runs on one primary before it is the turn of the other one. Short, since the speed of a shared
-/// machine changes.
+/// How long pgbench runs on one primary before it switches to the other one. The time is short because the
+/// speed of a shared machine varies.
 pub(super) const SLICE: Duration = Duration::from_secs(2);
 const THREADS: u32 = 2;
 
@@ -32,57 +32,55 @@ pub(super) struct LoadResult {
 
 /// The results of all pgbench runs on one primary.
 #[derive(Debug, Default)]
-pub(super) struct Slices {
+pub(super) struct LoadSamples {
     /// Commits per second of each run.
     commits: Vec<f64>,
     /// The latency of every transaction, in milliseconds.
-    times: Vec<f64>,
+    latencies: Vec<f64>,
 }
 
-impl Slices {
-    /// Aggregates all runs.
-    pub(super) fn seen(&self, clients: u32) -> LoadResult {
+impl LoadSamples {
+    pub(super) fn aggregate(&self, clients: u32) -> LoadResult {
         let commits = self.commits.iter().sum::<f64>() / self.commits.len() as f64;
-        let of = |percent| percentile(self.times.iter().copied(), percent).unwrap_or_default();
+        let of = |percent| percentile(self.latencies.iter().copied(), percent).unwrap_or_default();
         LoadResult { clients, commits, p50: of(50), p99: of(99), max: of(100) }
     }
 }
 
-/// Runs pgbench against a primary.
-pub(super) struct Load {
+pub(super) struct Pgbench {
     program: PathBuf,
     scratch: PathBuf,
 }
 
-impl Load {
-    /// Logs are written to `scratch`.
+impl Pgbench {
+    /// pgbench will write its logs to `scratch`.
     pub(super) fn new(binaries: &Binaries, scratch: &Path) -> Self {
         Self { program: binaries.program("pgbench"), scratch: scratch.to_owned() }
     }
 
-    /// Makes pgbench's tables.
-    pub(super) async fn initialise(&self, at: Ipv4Addr, scale: u32) -> Result<()> {
+    /// Creates pgbench's tables.
+    pub(super) async fn initialize(&self, at: Ipv4Addr, scale: u32) -> Result<()> {
         self.run(at, &["--initialize", "--quiet", "--scale", &scale.to_string()]).await.map(drop)
     }
 
     /// Runs pgbench against the primary at `at` for one [`SLICE`].
-    pub(super) async fn drive(&self, at: Ipv4Addr, clients: u32, into: &mut Slices) -> Result<()> {
+    pub(super) async fn drive(&self, at: Ipv4Addr, clients: u32, into: &mut LoadSamples) -> Result<()> {
         let (threads, clients) = (clients.min(THREADS).to_string(), clients.to_string());
         let seconds = SLICE.as_secs().to_string();
-        let words = ["--builtin", "simple-update", "--protocol", "prepared", "--client", &clients];
+        let arguments = ["--builtin", "simple-update", "--protocol", "prepared", "--client", &clients];
         let more = ["--jobs", &threads, "--time", &seconds, "--log", "--log-prefix=transactions"];
-        let told = self.run(at, &[&words[..], &more[..]].concat()).await?;
-        into.commits.push(commits(&told).with_context(|| format!("pgbench says no figure:\n{told}"))?);
-        let times = self.times()?;
-        ensure!(!times.is_empty(), "pgbench noted no transaction");
-        into.times.extend(times);
+        let output = self.run(at, &[&arguments[..], &more[..]].concat()).await?;
+        into.commits.push(parse_tps(&output).with_context(|| format!("pgbench printed no tps:\n{output}"))?);
+        let latencies = self.latencies()?;
+        ensure!(!latencies.is_empty(), "pgbench noted no transaction");
+        into.latencies.extend(latencies);
         Ok(())
     }
 
-    async fn run(&self, at: Ipv4Addr, words: &[&str]) -> Result<String> {
+    async fn run(&self, at: Ipv4Addr, arguments: &[&str]) -> Result<String> {
         let done = Command::new(&self.program)
             .args(["--host", &at.to_string(), "--port", &ports::POSTGRES.to_string(), "--username", "app"])
-            .args(words)
+            .args(arguments)
             .arg("app")
             .current_dir(&self.scratch)
             .env("PGSSLMODE", "disable")
@@ -92,14 +90,14 @@ impl Load {
             .output()
             .await
             .context("start pgbench")?;
-        let said = String::from_utf8_lossy(&done.stderr);
-        ensure!(done.status.success(), "pgbench: {}: {said}", done.status);
+        let stderr = String::from_utf8_lossy(&done.stderr);
+        ensure!(done.status.success(), "pgbench: {}: {stderr}", done.status);
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
     /// Reads the latency of each transaction from pgbench's logs, in milliseconds, and removes the logs.
-    fn times(&self) -> Result<Vec<f64>> {
-        let mut times = Vec::new();
+    fn latencies(&self) -> Result<Vec<f64>> {
+        let mut latencies = Vec::new();
         for entry in std::fs::read_dir(&self.scratch).context("look for pgbench's logs")? {
             let path = entry.context("look for pgbench's logs")?.path();
             let ours =
@@ -108,21 +106,21 @@ impl Load {
                 continue;
             }
             let text = std::fs::read_to_string(&path).context("read pgbench's log")?;
-            times.extend(text.lines().filter_map(took));
+            latencies.extend(text.lines().filter_map(parse_latency));
             std::fs::remove_file(&path).context("remove pgbench's log")?;
         }
-        Ok(times)
+        Ok(latencies)
     }
 }
 
 /// Parses the latency from a log line: `client transaction microseconds script second microsecond`.
-fn took(line: &str) -> Option<f64> {
+fn parse_latency(line: &str) -> Option<f64> {
     Some(line.split(' ').nth(2)?.parse::<f64>().ok()? / 1000.0)
 }
 
-/// `tps = 1234.5 (without initial connection time)`.
-fn commits(told: &str) -> Option<f64> {
-    told.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok())
+/// Parses `tps = 1234.5 (without initial connection time)`.
+fn parse_tps(output: &str) -> Option<f64> {
+    output.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok())
 }
 
 #[cfg(test)]
@@ -130,10 +128,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_pgbench_says_is_understood() {
-        let told = "latency average = 0.5 ms\ntps = 1973.25 (without initial connection time)\n";
-        assert_eq!(commits(told), Some(1973.25));
-        assert_eq!(took("0 199 2241 0 1175850568 995598"), Some(2.241));
-        assert_eq!((took("skipped"), took(""), commits("")), (None, None, None));
+    fn the_output_of_pgbench_is_parsed() {
+        let output = "latency average = 0.5 ms\ntps = 1973.25 (without initial connection time)\n";
+        assert_eq!(parse_tps(output), Some(1973.25));
+        assert_eq!(parse_latency("0 199 2241 0 1175850568 995598"), Some(2.241));
+        assert_eq!((parse_latency("skipped"), parse_latency(""), parse_tps("")), (None, None, None));
     }
 }

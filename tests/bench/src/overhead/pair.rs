@@ -16,9 +16,10 @@ use kubernetes::record::RecordRead;
 use postgres::{Binaries, Layout, Session};
 use serde_json::{Value, json};
 
-use super::{ASK, BOUND, LOOK};
+use super::{HANG_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT};
 
-/// Replaces the parameters of the agent tests, to allow enough clients and to avoid a checkpoint every few seconds.
+/// Replaces the parameters of the agent tests, to allow enough clients and to avoid a checkpoint every few
+/// seconds.
 const PARAMETERS: [(&str, &str); 7] = [
     ("shared_buffers", "256MB"),
     ("max_connections", "100"),
@@ -30,12 +31,12 @@ const PARAMETERS: [(&str, &str); 7] = [
 ];
 
 /// The two members. Dropping this kills them.
-pub(super) struct Pair {
+pub(super) struct AgentPair {
     pub(super) members: Vec<Member>,
     api: ApiServer,
 }
 
-impl Pair {
+impl AgentPair {
     /// Creates two empty volumes under `root`, without starting any process.
     pub(super) async fn new(root: &Path, binaries: &Binaries) -> Result<Self> {
         let at = |host: u8| Ipv4Addr::new(127, 1, 1, host);
@@ -43,7 +44,7 @@ impl Pair {
         let addresses: BTreeMap<String, Ipv4Addr> =
             [(names::pod(CLUSTER, 0), at(1)), (names::pod(CLUSTER, 1), at(2))].into();
         objects::create_all(&api, binaries.major().0, &addresses);
-        parameters(&api)?;
+        override_settings(&api)?;
         let (api_at, programs) = (api.at.to_string(), binaries.directory());
         let members = addresses
             .iter()
@@ -52,7 +53,8 @@ impl Pair {
         Ok(Self { members, api })
     }
 
-    /// Starts both and waits until one of them leads with the other in its quorum.
+    /// Starts both members and waits until one of them leads with the other in its quorum. Returns the
+    /// leader.
     pub(super) async fn start(&self) -> Result<&Member> {
         for member in &self.members {
             member.start();
@@ -61,19 +63,19 @@ impl Pair {
         loop {
             let why = match self.leader() {
                 None => "nobody leads both".to_owned(),
-                Some(leader) => match streams(&leader.layout).await {
+                Some(leader) => match has_quorum(&leader.layout).await {
                     Ok(true) => return Ok(leader),
                     Ok(false) => "the standby is in no quorum".to_owned(),
                     Err(error) => format!("{error:#}"),
                 },
             };
             ensure!(
-                begun.elapsed() < BOUND,
+                begun.elapsed() < HANG_TIMEOUT,
                 "the pair does not come up: {why}; {:?}\n{}",
                 self.record(),
                 self.members.iter().map(|it| it.log(false)).collect::<Vec<_>>().join("\n")
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -85,19 +87,20 @@ impl Pair {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
-    /// Fails unless `leader` still leads with the standby in its quorum; otherwise the measurement is invalid.
-    pub(super) async fn ensure_whole(&self, leader: &Member) -> Result<()> {
+    /// Fails unless `leader` still leads with the standby in its quorum, because the measurement would be
+    /// invalid.
+    pub(super) async fn ensure_healthy(&self, leader: &Member) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(
-            leads && streams(&leader.layout).await?,
+            leads && has_quorum(&leader.layout).await?,
             "the pair fell apart meanwhile: {:?}",
             self.record()
         );
         Ok(())
     }
 
-    /// Kills every process of both members, as a power cut would. The standby goes first: otherwise it would seal when
-    /// the primary dies, and its copy would have no upstream.
+    /// Kills every process of both members, as a power cut would. The standby goes first. Otherwise it would
+    /// stop streaming for an election when the primary dies, and its copy would have no upstream.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());
@@ -121,16 +124,16 @@ impl Pair {
     }
 }
 
-/// Whether this primary has its one standby in its quorum, and serves clients.
-pub(super) async fn streams(layout: &Layout) -> Result<bool> {
+/// Whether this server is a primary with exactly one standby streaming in its quorum.
+pub(super) async fn has_quorum(layout: &Layout) -> Result<bool> {
     const QUORUM: &str = "SELECT NOT pg_is_in_recovery() AND (SELECT count(*) FROM pg_stat_replication \
         WHERE state = 'streaming' AND sync_state = 'quorum') = 1";
-    let session = Session::open(layout, ASK).await?;
+    let session = Session::open(layout, QUERY_TIMEOUT).await?;
     Ok(session.row("look for the quorum", QUORUM, &[]).await?.get(0))
 }
 
 /// Changes the settings ConfigMap before any agent has read it.
-fn parameters(api: &ApiServer) -> Result<()> {
+fn override_settings(api: &ApiServer) -> Result<()> {
     let mut map = api.get("configmaps", &names::settings(CLUSTER)).context("there are no settings")?;
     let text = map["data"][names::SETTINGS_KEY].as_str().context("there are no settings")?;
     let mut settings: Value = serde_json::from_str(text).context("read the settings")?;

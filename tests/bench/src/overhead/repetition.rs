@@ -9,23 +9,21 @@ use jiff::Timestamp;
 use postgres::{Binaries, Layout, Session};
 use serde::{Deserialize, Serialize};
 
-use super::bare::Bare;
-use super::idle::{self, Idle};
-use super::load::{Load, LoadResult, SLICE, Slices};
-use super::pair::Pair;
-use super::{BOUND, Storage, settings};
+use super::bare::BarePair;
+use super::idle::{self, IdleUsage};
+use super::load::{LoadResult, LoadSamples, Pgbench, SLICE};
+use super::pair::AgentPair;
+use super::{HANG_TIMEOUT, StorageKind, settings};
 
-/// The pause between the end of the load and the idle measurement.
-const SETTLE: Duration = Duration::from_secs(5);
+const PAUSE_BEFORE_IDLE: Duration = Duration::from_secs(5);
 
 /// Repetitions are comparable only if these settings are equal.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Settings {
-    /// Version of PostgreSQL.
+pub(super) struct OverheadSettings {
+    /// The major version of PostgreSQL.
     pub(super) major: u16,
-    /// Where the data is.
-    pub(super) storage: Storage,
+    pub(super) storage: StorageKind,
     /// pgbench's scale factor.
     pub(super) scale: u32,
     /// The duration of the load for each number of clients.
@@ -37,28 +35,26 @@ pub(super) struct Settings {
 /// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Line {
+pub(super) struct OverheadResult {
     /// When the repetition ended.
     pub(super) at: String,
     #[serde(flatten)]
-    pub(super) settings: Settings,
-    /// The pair with agents came first.
+    pub(super) settings: OverheadSettings,
+    /// Whether the pair with agents got the first slice of load.
     pub(super) agents_first: bool,
-    /// With agents, by number of clients.
+    /// One entry per number of clients, as in `bare`.
     pub(super) agents: Vec<LoadResult>,
-    /// Bare, by number of clients.
     pub(super) bare: Vec<LoadResult>,
-    /// Agents and supervisors at rest.
-    pub(super) idle: Vec<Idle>,
+    /// The resource usage of idle agents and supervisors.
+    pub(super) idle: Vec<IdleUsage>,
 }
 
-impl Line {
-    /// Numbers of clients, in growing order.
+impl OverheadResult {
+    /// The numbers of clients, in ascending order.
     pub(super) fn clients(&self) -> Vec<u32> {
         self.agents.iter().map(|seen| seen.clients).collect()
     }
 
-    /// One line of progress output.
     pub(super) fn summary(&self) -> String {
         let pairs = self.agents.iter().zip(&self.bare).map(|(with, bare)| {
             let share = with.commits / bare.commits * 100.0;
@@ -71,63 +67,69 @@ impl Line {
     }
 }
 
-/// Both pairs, with the same tables.
-pub(super) struct Bench {
-    bare: Bare,
-    pair: Pair,
+/// The two running pairs, which have the same tables.
+pub(super) struct OverheadBench {
+    bare: BarePair,
+    pair: AgentPair,
     /// The name of the primary in the pair with agents.
     primary: String,
-    load: Load,
-    settings: Settings,
+    load: Pgbench,
+    settings: OverheadSettings,
     clients: Vec<u32>,
     // Dropped last, because the servers keep their files in this directory.
     _root: Scratch,
 }
 
-impl Bench {
-    /// Starts two pairs of servers with the same data, one with agents and one without. The data is loaded into the
-    /// first pair, which is then killed, so that its directories do not change while they are copied for the second.
-    pub(super) async fn prepare(binaries: &Binaries, settings: Settings, clients: Vec<u32>) -> Result<Self> {
+impl OverheadBench {
+    /// Starts two pairs of servers with the same data, one with agents and one without. The data is loaded
+    /// into the first pair, which is then killed, so that its directories do not change while they are copied
+    /// for the second.
+    pub(super) async fn prepare(
+        binaries: &Binaries,
+        settings: OverheadSettings,
+        clients: Vec<u32>,
+    ) -> Result<Self> {
         let root = Scratch::new_in(&settings.storage.directory(), "o");
         let root = root.context("make a directory for the servers")?;
         // Keep pgbench's logs off the disk.
-        let load = Load::new(binaries, &PathBuf::from("/tmp"));
-        let pair = Pair::new(root.path(), binaries).await?;
+        let load = Pgbench::new(binaries, &PathBuf::from("/tmp"));
+        let pair = AgentPair::new(root.path(), binaries).await?;
         let primary = pair.start().await?;
-        load.initialise(primary.address, settings.scale).await?;
+        load.initialize(primary.address, settings.scale).await?;
         checkpoint(&primary.layout).await?;
         let upstream = settings::upstream(&pair.standby(&primary.name)?.layout).await?;
         pair.kill();
-        let bare = Bare::start(root.path(), &pair, binaries, &upstream).await?;
+        let bare = BarePair::start(root.path(), &pair, binaries, &upstream).await?;
         let primary = pair.start().await?.name.clone();
         let bench = Self { bare, pair, primary, load, settings, clients, _root: root };
         let (with, without) = (bench.pair.member(&bench.primary)?, bench.bare.primary());
         settings::ensure_equal(&settings::read(&with.layout).await?, &settings::read(without).await?)?;
-        bench.lay_out_wal().await?;
+        bench.preallocate_wal().await?;
         Ok(bench)
     }
 
-    pub(super) async fn measure_once(&self, agents_first: bool) -> Result<Line> {
+    pub(super) async fn measure_once(&self, agents_first: bool) -> Result<OverheadResult> {
         let (mut agents, mut bare) = (Vec::new(), Vec::new());
         for clients in &self.clients {
             let (with, without) = self.drive(*clients, agents_first).await?;
             agents.push(with);
             bare.push(without);
         }
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(PAUSE_BEFORE_IDLE).await;
         let during = Duration::from_secs(self.settings.idle_seconds);
         let idle = idle::watch(&self.pair, &self.primary, during).await?;
-        self.pair.ensure_whole(self.pair.member(&self.primary)?).await?;
+        self.pair.ensure_healthy(self.pair.member(&self.primary)?).await?;
         let (at, settings) = (Timestamp::now().to_string(), self.settings.clone());
-        Ok(Line { at, settings, agents_first, agents, bare, idle })
+        Ok(OverheadResult { at, settings, agents_first, agents, bare, idle })
     }
 
     /// Runs pgbench on both primaries in the order A, B, B, A, and so on.
     async fn drive(&self, clients: u32, agents_first: bool) -> Result<(LoadResult, LoadResult)> {
-        // Full-page writes follow every checkpoint, so runs are comparable only if each begins with a checkpoint.
-        self.checkpoints().await?;
+        // Full-page writes follow every checkpoint, so runs are comparable only if each begins with a
+        // checkpoint.
+        self.checkpoint_all().await?;
         let with_agents = self.pair.member(&self.primary)?.address;
-        let (mut agents, mut bare) = (Slices::default(), Slices::default());
+        let (mut agents, mut bare) = (LoadSamples::default(), LoadSamples::default());
         for turn in 0..self.settings.seconds.div_ceil(SLICE.as_secs()) {
             let agents_first = agents_first == (turn % 2 == 0);
             for agents_now in [agents_first, !agents_first] {
@@ -138,24 +140,26 @@ impl Bench {
                 }
             }
         }
-        Ok((agents.seen(clients), bare.seen(clients)))
+        Ok((agents.aggregate(clients), bare.aggregate(clients)))
     }
 
-    /// Gives all four servers a stock of WAL files to recycle, as a server has after it has run for a while. Without
-    /// it, some commits would wait while PostgreSQL fills a new file with zeros, which adds noise to the results.
-    async fn lay_out_wal(&self) -> Result<()> {
+    /// Gives all four servers a stock of WAL files to recycle, as a server has after it has run for a while.
+    /// Without it, some commits would wait while PostgreSQL fills a new file with zeros, which adds noise to
+    /// the results.
+    async fn preallocate_wal(&self) -> Result<()> {
         for primary in [&self.pair.member(&self.primary)?.layout, self.bare.primary()] {
-            let session = Session::open(primary, BOUND).await?;
+            let session = Session::open(primary, HANG_TIMEOUT).await?;
             for _ in 0..WAL_FILES {
-                session.batch("end a log file", SWITCH).await.context("end a log file")?;
+                session.batch("end a log file", SWITCH_WAL).await.context("end a log file")?;
             }
         }
-        self.checkpoints().await?;
-        self.checkpoints().await
+        self.checkpoint_all().await?;
+        self.checkpoint_all().await
     }
 
-    /// Checkpoints all four servers. The standbys go last, because a restartpoint needs the primary's checkpoint.
-    async fn checkpoints(&self) -> Result<()> {
+    /// Checkpoints all four servers. The standbys go last, because a restartpoint needs the primary's
+    /// checkpoint.
+    async fn checkpoint_all(&self) -> Result<()> {
         let standby = &self.pair.standby(&self.primary)?.layout;
         let primary = &self.pair.member(&self.primary)?.layout;
         for server in [primary, self.bare.primary(), standby, self.bare.standby()] {
@@ -168,9 +172,9 @@ impl Bench {
 /// The number of segments that `min_wal_size` keeps.
 const WAL_FILES: usize = 32;
 /// Writes a WAL record first, because `pg_switch_wal` does nothing in an empty segment.
-const SWITCH: &str = "SELECT pg_logical_emit_message(false, 'bench', ''); SELECT pg_switch_wal()";
+const SWITCH_WAL: &str = "SELECT pg_logical_emit_message(false, 'bench', ''); SELECT pg_switch_wal()";
 
 async fn checkpoint(server: &Layout) -> Result<()> {
-    let session = Session::open(server, BOUND).await?;
+    let session = Session::open(server, HANG_TIMEOUT).await?;
     session.batch("checkpoint", "CHECKPOINT").await.context("checkpoint")
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use postgres::{Layout, Session};
 
-use super::ASK;
+use super::QUERY_TIMEOUT;
 
 /// Settings that may differ between the two primaries: paths, addresses and the upstream.
-const OWN: [&str; 9] = [
+const MAY_DIFFER: [&str; 9] = [
     "data_directory",
     "config_file",
     "hba_file",
@@ -20,17 +20,17 @@ const OWN: [&str; 9] = [
     "primary_slot_name",
 ];
 
-/// The settings in force, by name.
+/// Returns the effective settings by name.
 pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
-    let session = Session::open(layout, ASK).await?;
+    let session = Session::open(layout, QUERY_TIMEOUT).await?;
     let sql = "SELECT name, setting FROM pg_settings WHERE context <> 'internal' AND source NOT IN ('client', 'session')";
     let rows = session.rows("read the settings", sql, &[]).await?;
-    Ok(rows.iter().map(|row| (row.get(0), plain(row.get(1)))).collect())
+    Ok(rows.iter().map(|row| (row.get(0), normalize(row.get(1)))).collect())
 }
 
 /// The standby's `primary_conninfo`.
 pub(super) async fn upstream(standby: &Layout) -> Result<String> {
-    let session = Session::open(standby, ASK).await?;
+    let session = Session::open(standby, QUERY_TIMEOUT).await?;
     let sql = "SELECT current_setting('primary_conninfo')";
     Ok(session.row("look whom the standby follows", sql, &[]).await?.get(0))
 }
@@ -39,7 +39,7 @@ pub(super) async fn upstream(standby: &Layout) -> Result<String> {
 pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<String, String>) -> Result<()> {
     let differ: Vec<String> = one
         .iter()
-        .filter(|(name, value)| !OWN.contains(&name.as_str()) && other.get(*name) != Some(value))
+        .filter(|(name, value)| !MAY_DIFFER.contains(&name.as_str()) && other.get(*name) != Some(value))
         .map(|(name, value)| format!("{name}: {value:?} and {:?}", other.get(name)))
         .collect();
     ensure!(
@@ -50,8 +50,8 @@ pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<Stri
     Ok(())
 }
 
-/// Normalises member names, incarnations and addresses, because either member may be the primary.
-fn plain(value: &str) -> String {
+/// Normalizes member names, incarnations and addresses, because either member may be the primary.
+fn normalize(value: &str) -> String {
     let mut plain = value.replace("127.1.1.2", "127.1.1.1").replace("pg-1", "pg-0");
     let mut from = 0;
     while let Some(at) = plain.get(from..).and_then(|rest| rest.find("m_")) {
@@ -71,18 +71,18 @@ mod tests {
 
     #[test]
     fn members_may_have_changed_places() {
-        let one = plain("ANY 1 (\"m_0123456789abcdef\")");
-        assert_eq!(one, plain("ANY 1 (\"m_fedcba9876543210\")"));
-        assert_ne!(one, plain("ANY 1 (\"matriarch_nobody\")"));
-        assert_eq!(plain("/w/pg-1/run"), "/w/pg-0/run");
+        let one = normalize("ANY 1 (\"m_0123456789abcdef\")");
+        assert_eq!(one, normalize("ANY 1 (\"m_fedcba9876543210\")"));
+        assert_ne!(one, normalize("ANY 1 (\"matriarch_nobody\")"));
+        assert_eq!(normalize("/w/pg-1/run"), "/w/pg-0/run");
     }
 
     #[test]
     fn a_difference_is_named() {
         let settings = |fsync: &str| BTreeMap::from([("fsync".to_owned(), fsync.to_owned())]);
         assert!(ensure_equal(&settings("on"), &settings("on")).is_ok());
-        let told = ensure_equal(&settings("on"), &settings("off")).unwrap_err().to_string();
-        assert!(told.contains("fsync: \"on\" and Some(\"off\")"), "{told}");
+        let message = ensure_equal(&settings("on"), &settings("off")).unwrap_err().to_string();
+        assert!(message.contains("fsync: \"on\" and Some(\"off\")"), "{message}");
         assert!(ensure_equal(&settings("on"), &BTreeMap::new()).is_err());
     }
 }

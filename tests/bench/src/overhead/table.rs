@@ -1,27 +1,28 @@
-//! The lines as tables of Markdown: commits and latency by number of clients, then agents and supervisors at rest.
+//! Renders the results as two Markdown tables: commits and latency by number of clients, and the resource
+//! usage of idle agents and supervisors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::Storage;
+use super::StorageKind;
 use super::load::LoadResult;
-use super::repetition::Line;
+use super::repetition::OverheadResult;
 use crate::percentiles::{figure, percentile};
 
 /// Identifies a row: storage, major version, scale, seconds.
-type Key = (Storage, u16, u32, u64);
+type RowKey = (StorageKind, u16, u32, u64);
 
-fn key(line: &Line) -> Key {
+fn key(line: &OverheadResult) -> RowKey {
     let it = &line.settings;
     (it.storage, it.major, it.scale, it.seconds)
 }
 
-pub(super) fn table(lines: &[Line]) -> String {
+pub(super) fn table(lines: &[OverheadResult]) -> String {
     let mut out = String::from(
         "| storage | PostgreSQL | clients | repetitions | bare commits/s | with agent commits/s | share of bare % | bare p50 ms | with agent p50 ms | bare p99 ms | with agent p99 ms |\n\
          |---|---|---|---|---|---|---|---|---|---|---|\n",
     );
-    let mut rows: BTreeMap<(Key, u32), Vec<(&LoadResult, &LoadResult)>> = BTreeMap::new();
+    let mut rows: BTreeMap<(RowKey, u32), Vec<(&LoadResult, &LoadResult)>> = BTreeMap::new();
     for line in lines {
         for (with, bare) in line.agents.iter().zip(&line.bare) {
             rows.entry((key(line), with.clients)).or_default().push((with, bare));
@@ -35,7 +36,7 @@ pub(super) fn table(lines: &[Line]) -> String {
         let _ = writeln!(
             out,
             "| {} | {major} | {clients} | {} | {} | {} | {} ({lowest:.1} to {}) | {} | {} | {} | {} |",
-            word(storage),
+            storage_name(storage),
             pairs.len(),
             figure(median(&|(_, bare)| bare.commits), 0),
             figure(median(&|(with, _)| with.commits), 0),
@@ -48,11 +49,11 @@ pub(super) fn table(lines: &[Line]) -> String {
         );
     }
     out.push('\n');
-    at_rest(lines, &mut out);
+    write_idle_table(lines, &mut out);
     out
 }
 
-fn at_rest(lines: &[Line], out: &mut String) {
+fn write_idle_table(lines: &[OverheadResult], out: &mut String) {
     out.push_str(
         "| at rest | of the | looked at | resident MiB | at most MiB | of that anonymous MiB | core % | at most % |\n\
          |---|---|---|---|---|---|---|---|\n",
@@ -77,9 +78,9 @@ fn at_rest(lines: &[Line], out: &mut String) {
     }
 }
 
-fn word(storage: Storage) -> &'static str {
+fn storage_name(storage: StorageKind) -> &'static str {
     match storage {
-        Storage::Disk => "disk",
-        Storage::Memory => "memory",
+        StorageKind::Disk => "disk",
+        StorageKind::Memory => "memory",
     }
 }

@@ -18,22 +18,22 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Timeout for the operator to become leader, or to exit. It is generous because it only has to catch a hang.
-const BOUND: Duration = Duration::from_secs(60);
-/// Polling interval.
-const PACE: Duration = Duration::from_millis(20);
-/// The Lease of the election.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The name of the Lease for leader election, and of its Role and RoleBinding.
 const LEASE: &str = "matriarch-operator";
 
-/// Everything that an operator needs to be started.
-pub(super) struct Installation {
+/// Starts operator processes.
+pub(super) struct OperatorLauncher {
     program: PathBuf,
     namespace: String,
     directory: Scratch,
     kubeconfig: PathBuf,
 }
 
-impl Installation {
-    /// Writes the operator's kubeconfig and grants the permissions for leader election. Its other permissions exist.
+impl OperatorLauncher {
+    /// Writes the operator's kubeconfig and grants the permissions for leader election. `world` has already
+    /// granted all other permissions.
     pub(super) async fn new(world: &World, program: &Path) -> Result<Self> {
         let directory = Scratch::new_in(&std::env::temp_dir(), "scale-").context("make a directory")?;
         let text = std::fs::read_to_string(std::env::var_os(KUBECONFIG).context("no API server is named")?);
@@ -48,11 +48,11 @@ impl Installation {
         Ok(Self { program, namespace, directory, kubeconfig })
     }
 
-    pub(super) fn program(&self) -> &Path {
-        &self.program
+    pub(super) fn program_bytes(&self) -> u64 {
+        std::fs::metadata(&self.program).map(|it| it.len()).unwrap_or_default()
     }
 
-    pub(super) fn start(&self) -> Result<Operator> {
+    pub(super) fn start(&self) -> Result<MeasuredOperator> {
         let port = loopback::port().context("find a free port")?;
         let http = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let log = self.directory.path().join("log");
@@ -69,32 +69,32 @@ impl Installation {
             .stderr(file)
             .spawn()
             .with_context(|| format!("start {}", self.program.display()))?;
-        Ok(Operator { child, http, started, log })
+        Ok(MeasuredOperator { child, http, started, log })
     }
 }
 
-/// An operator that runs; killed when dropped.
-pub(super) struct Operator {
+/// A running operator process, which is killed on drop.
+pub(super) struct MeasuredOperator {
     child: Child,
     http: SocketAddr,
     started: Instant,
     log: PathBuf,
 }
 
-impl Drop for Operator {
+impl Drop for MeasuredOperator {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Operator {
+impl MeasuredOperator {
     pub(super) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     pub(super) async fn metrics(&self) -> Result<OperatorMetrics> {
-        let asked = tokio::time::timeout(BOUND, async {
+        let asked = tokio::time::timeout(HANG_TIMEOUT, async {
             let mut stream = TcpStream::connect(self.http).await?;
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
             let mut text = String::new();
@@ -105,13 +105,15 @@ impl Operator {
 
     /// Returns the time from the operator's start until it became leader.
     pub(super) async fn wait_until_leading(&self) -> Result<Duration> {
-        self.until("to lead", BOUND, |metrics| Ok(metrics.sum("matriarch_operator_leading", &[])? > 0)).await
+        self.until("to lead", HANG_TIMEOUT, |metrics| Ok(metrics.sum("matriarch_operator_leading", &[])? > 0))
+            .await
     }
 
-    /// Returns the time from the operator's start until it applied each cluster's last object, the StatefulSet.
+    /// Returns the time from the operator's start until it applied each cluster's last object, the
+    /// StatefulSet.
     pub(super) async fn wait_until_applied(&self, clusters: u32) -> Result<Duration> {
-        let bound = BOUND + Duration::from_secs(u64::from(clusters) * 2);
-        self.until("to apply everything", bound, |metrics| {
+        let timeout = HANG_TIMEOUT + Duration::from_secs(u64::from(clusters) * 2);
+        self.until("to apply everything", timeout, |metrics| {
             let applied = [r#"verb="patch""#, r#"resource="statefulsets""#, r#"status="200""#];
             Ok(metrics.requests(&applied)? >= u64::from(clusters))
         })
@@ -121,22 +123,23 @@ impl Operator {
     async fn until(
         &self,
         what: &str,
-        bound: Duration,
+        timeout: Duration,
         done: impl Fn(&OperatorMetrics) -> Result<bool>,
     ) -> Result<Duration> {
         loop {
-            // Errors are expected at first: the operator is not listening yet, or some metrics are still missing.
+            // Errors are expected at first: the operator is not listening yet, or some metrics are still
+            // missing.
             let seen = self.metrics().await.and_then(|metrics| done(&metrics));
             if matches!(seen, Ok(true)) {
                 return Ok(self.started.elapsed());
             }
-            if self.started.elapsed() > bound {
+            if self.started.elapsed() > timeout {
                 bail!(
-                    "the operator took longer than {bound:?} {what} ({seen:?}); it said last:\n{}",
+                    "the operator took longer than {timeout:?} {what} ({seen:?}); it said last:\n{}",
                     self.last_log_lines()
                 );
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -147,23 +150,21 @@ impl Operator {
         let asked = Instant::now();
         while self.child.try_wait().context("wait for the operator")?.is_none() {
             ensure!(
-                asked.elapsed() < BOUND,
+                asked.elapsed() < HANG_TIMEOUT,
                 "the operator does not end; it said last:\n{}",
                 self.last_log_lines()
             );
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     pub(super) fn last_log_lines(&self) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")
+        crate::process::last_log_lines(&self.log)
     }
 }
 
-/// Counters and gauges at one moment.
+/// The text of the operator's `/metrics` at one moment.
 pub(super) struct OperatorMetrics(String);
 
 impl OperatorMetrics {
@@ -174,11 +175,10 @@ impl OperatorMetrics {
             rest.is_some_and(|rest| rest.starts_with(['{', ' ']))
         };
         let mut lines = self.0.lines().filter(of_name).peekable();
-        ensure!(lines.peek().is_some(), "the operator tells nothing of {name}");
+        ensure!(lines.peek().is_some(), "the operator has no metric {name}");
         lines.filter(|line| labels.iter().all(|label| line.contains(label))).map(number).sum()
     }
 
-    /// Requests to the API server.
     pub(super) fn requests(&self, labels: &[&str]) -> Result<u64> {
         self.sum("matriarch_operator_api_requests_total", labels)
     }
@@ -193,7 +193,7 @@ fn number(line: &str) -> Result<u64> {
     number.with_context(|| format!("no whole number: {line}"))
 }
 
-/// The rights for the election of a leader, and its Lease.
+/// Creates the Lease for leader election, and grants the operator access to it.
 async fn allow_election(world: &World) -> Result<()> {
     let account = IDENTITY.rsplit(':').take(2).collect::<Vec<_>>();
     let [name, namespace] = account.as_slice() else { bail!("{IDENTITY} is no service account") };

@@ -1,4 +1,5 @@
-//! One repetition: starts a new operator, lets it reconcile all clusters, measures it idle, then edits clusters.
+//! One repetition: starts a new operator, lets it reconcile all clusters, measures it idle, then edits
+//! clusters.
 
 use std::time::{Duration, Instant};
 
@@ -8,18 +9,18 @@ use operator_tests::world::World;
 use serde::{Deserialize, Serialize};
 
 use super::edits;
-use super::operator::Installation;
+use super::operator::OperatorLauncher;
 use super::stand_ins::StandIns;
-use crate::process::{self, Memory};
+use crate::process::{self, ProcessMemory};
 
-/// The pause between the last applied object and the idle measurement. The operator still writes statuses and Events in
-/// this time, and runs the reconciles that were queued.
+/// The pause between the last applied object and the idle measurement. The operator still writes statuses and
+/// Events in this time, and runs the reconciles that were queued.
 const SETTLE: Duration = Duration::from_secs(15);
 
 /// The result of one repetition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Line {
+pub(super) struct ScaleResult {
     /// When the repetition ended.
     pub(super) at: String,
     /// The size of the operator's binary, which identifies the build.
@@ -34,21 +35,21 @@ pub(super) struct Line {
     /// The length of the idle period.
     pub(super) rest_seconds: u64,
     /// Memory at the end of the idle period, in KiB.
-    pub(super) at_rest: Memory,
+    pub(super) at_rest: ProcessMemory,
     /// CPU time during the idle period.
     pub(super) computed_ms: u64,
     /// Requests to the API server during the idle period.
     pub(super) requests: u64,
     /// Reconciles during the idle period.
     pub(super) reconciliations: u64,
-    /// From each edit to its effect, in milliseconds.
+    /// The latency of each edit.
     pub(super) edits_ms: Vec<f64>,
     /// Memory after the edits, in KiB.
-    pub(super) at_end: Memory,
+    pub(super) at_end: ProcessMemory,
 }
 
-impl Line {
-    /// Requests per minute and cluster at rest.
+impl ScaleResult {
+    /// Requests per minute and cluster during the idle period.
     pub(super) fn requests_per_minute(&self) -> f64 {
         self.requests as f64 * 60.0 / self.rest_seconds as f64 / f64::from(self.clusters)
     }
@@ -58,7 +59,6 @@ impl Line {
         process::cores(Duration::from_millis(self.computed_ms), Duration::from_secs(self.rest_seconds))
     }
 
-    /// One line of progress output.
     pub(super) fn summary(&self) -> String {
         let slowest = self.edits_ms.iter().copied().fold(0.0, f64::max);
         format!(
@@ -73,40 +73,40 @@ impl Line {
 }
 
 pub(super) async fn measure_once(
-    installation: &Installation,
+    installation: &OperatorLauncher,
     world: &World,
     stand_ins: &StandIns,
     rest: Duration,
-    count: u32,
-) -> Result<Line> {
+    edit_count: u32,
+) -> Result<ScaleResult> {
     let clusters = u32::try_from(stand_ins.names().len()).unwrap_or(u32::MAX);
     let operator = installation.start()?;
     let leads = operator.wait_until_leading().await?;
     let applied = operator.wait_until_applied(clusters).await?;
     tokio::time::sleep(SETTLE).await;
 
-    let (before, computed, begun) =
-        (operator.metrics().await?, process::computed(operator.pid())?, Instant::now());
+    let (before, cpu_time, begun) =
+        (operator.metrics().await?, process::cpu_time(operator.pid())?, Instant::now());
     tokio::time::sleep(rest).await;
     let after = operator.metrics().await?;
-    let computed = process::computed(operator.pid())?.saturating_sub(computed);
+    let cpu_time = process::cpu_time(operator.pid())?.saturating_sub(cpu_time);
     // Scale to the nominal period, because the sleep may have lasted longer.
-    let computed = computed.mul_f64(rest.as_secs_f64() / begun.elapsed().as_secs_f64());
+    let cpu_time = cpu_time.mul_f64(rest.as_secs_f64() / begun.elapsed().as_secs_f64());
     let at_rest = process::memory(operator.pid())?;
 
-    let edits = edits::edit(world, stand_ins.names(), count).await?;
+    let edits = edits::edit(world, stand_ins.names(), edit_count).await?;
     let at_end = process::memory(operator.pid())?;
     operator.end().await?;
-    Ok(Line {
+    Ok(ScaleResult {
         at: Timestamp::now().to_string(),
-        program_bytes: super::size_of(installation.program()),
+        program_bytes: installation.program_bytes(),
         clusters,
         instances: stand_ins.instances(),
         leads_ms: milliseconds(leads),
         applied_ms: milliseconds(applied),
         rest_seconds: rest.as_secs(),
         at_rest,
-        computed_ms: milliseconds(computed),
+        computed_ms: milliseconds(cpu_time),
         requests: after.requests(&[])?.saturating_sub(before.requests(&[])?),
         reconciliations: after.reconciliations()?.saturating_sub(before.reconciliations()?),
         edits_ms: edits.iter().map(|it| (it.as_secs_f64() * 10_000.0).round() / 10.0).collect(),

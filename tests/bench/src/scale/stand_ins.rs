@@ -1,8 +1,8 @@
-//! Creates clusters whose agents are simulated: ready pods, a primary in the record, routes, and a Lease that is
-//! renewed.
+//! Creates clusters whose agents are simulated: ready pods, a leader in the record, routes, and a Lease that
+//! is renewed.
 //!
-//! While a cluster forms, the fake agents of the operator tests write for its members. Once it is healthy, only the
-//! primary renews the record every ten seconds, as in a real cluster.
+//! While a cluster forms, the fake agents of the operator tests write for its members. Once it is healthy,
+//! the only write is the renewal of the record every ten seconds, as in a real cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,16 +17,16 @@ use operator_tests::world::World;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-/// How often a primary renews its record.
-const RENEW: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How many clusters are created concurrently.
 const AT_ONCE: usize = 8;
-/// The pause between two turns of a cluster's fake agents.
-const PACE: Duration = Duration::from_millis(300);
-/// How long one cluster may take to form. The controller manager makes twenty objects a second for all of them.
-const FORM: Duration = Duration::from_secs(600);
+/// The pause between two steps of a cluster's fake agents.
+const STEP_INTERVAL: Duration = Duration::from_millis(300);
+/// How long one cluster may take to form. The controller manager creates only twenty objects a second in
+/// total.
+const FORM_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The clusters; dropping them ends the renewals.
+/// The simulated clusters. Dropping this stops the renewals.
 pub(super) struct StandIns {
     world: World,
     instances: u32,
@@ -43,7 +43,6 @@ impl StandIns {
         &self.names
     }
 
-    /// Members per cluster.
     pub(super) fn instances(&self) -> u32 {
         self.instances
     }
@@ -68,7 +67,7 @@ impl StandIns {
         for (number, name) in new.iter().enumerate() {
             let (world, name) = (self.world.clone(), name.clone());
             // The renewals are spread over time, as those of real clusters are.
-            let first = RENEW.mul_f64((number % 97) as f64 / 97.0);
+            let first = RENEW_INTERVAL.mul_f64((number % 97) as f64 / 97.0);
             self.renewing.spawn(async move { renew(&world, &name, first).await });
         }
         self.names.extend(new);
@@ -80,18 +79,18 @@ async fn form(world: &World, name: String, instances: u32) -> Result<()> {
     world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
     let start = Instant::now();
     loop {
-        // Ignore conflicts: the next turn reads the object again.
+        // Ignore conflicts, because the next iteration reads the object again.
         let _ = Box::pin(fake_agents::take_turn(world, &name)).await;
         let status = world.status(&name).await;
-        if is_whole(&status, instances) {
+        if is_healthy(&status, instances) {
             return Ok(());
         }
-        ensure!(start.elapsed() < FORM, "{name} does not form: {status:?}");
-        tokio::time::sleep(PACE).await;
+        ensure!(start.elapsed() < FORM_TIMEOUT, "{name} does not form: {status:?}");
+        tokio::time::sleep(STEP_INTERVAL).await;
     }
 }
 
-fn is_whole(status: &PostgresClusterStatus, instances: u32) -> bool {
+fn is_healthy(status: &PostgresClusterStatus, instances: u32) -> bool {
     let standbys = status.electorates.last().map(|electorate| electorate.members.len());
     let complete = standbys.and_then(|count| u32::try_from(count + 1).ok()) == Some(instances);
     let ready = status.ready_instances.and_then(|count| u32::try_from(count).ok()) == Some(instances);
@@ -101,7 +100,7 @@ fn is_whole(status: &PostgresClusterStatus, instances: u32) -> bool {
 /// Renews the cluster's record until the future is dropped.
 async fn renew(world: &World, name: &str, first: Duration) {
     let records = world.records(name);
-    let mut pace = tokio::time::interval_at(tokio::time::Instant::now() + first, RENEW);
+    let mut pace = tokio::time::interval_at(tokio::time::Instant::now() + first, RENEW_INTERVAL);
     let mut known: Option<Arc<kubernetes::record::Snapshot>> = None;
     loop {
         pace.tick().await;

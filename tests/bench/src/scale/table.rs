@@ -1,15 +1,15 @@
-//! Renders the results as a Markdown table. Each number of clusters gets the median and the worst repetition, and the
-//! latency percentiles of all its edits.
+//! Renders the results as a Markdown table. Each number of clusters gets the median and the worst repetition,
+//! and the latency percentiles of all its edits.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::repetition::Line;
+use super::repetition::ScaleResult;
 use crate::percentiles::{figure, percentile};
 
 /// One row for each number of clusters and members.
-pub(super) fn table(lines: &[Line]) -> String {
-    let mut rows: BTreeMap<(u32, u32, u64), Vec<&Line>> = BTreeMap::new();
+pub(super) fn table(lines: &[ScaleResult]) -> String {
+    let mut rows: BTreeMap<(u32, u32, u64), Vec<&ScaleResult>> = BTreeMap::new();
     for line in lines {
         rows.entry((line.clusters, line.instances, line.rest_seconds)).or_default().push(line);
     }
@@ -18,7 +18,7 @@ pub(super) fn table(lines: &[Line]) -> String {
          |---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|\n",
     );
     for ((clusters, instances, rest), lines) in rows {
-        let of = |measure: fn(&Line) -> f64, decimals: usize| {
+        let of = |measure: fn(&ScaleResult) -> f64, decimals: usize| {
             let [median, worst] = [50, 100]
                 .map(|percent| figure(percentile(lines.iter().map(|line| measure(line)), percent), decimals));
             if median == worst { median } else { format!("{median}, at most {worst}") }
@@ -35,7 +35,7 @@ pub(super) fn table(lines: &[Line]) -> String {
             of(|line| line.at_rest.resident as f64 / 1024.0, 1),
             of(|line| line.at_end.peak as f64 / 1024.0, 1),
             of(|line| line.cores() * 100.0, 2),
-            of(Line::requests_per_minute, 2),
+            of(ScaleResult::requests_per_minute, 2),
             edits.len(),
         );
     }
@@ -45,11 +45,11 @@ pub(super) fn table(lines: &[Line]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::Memory;
+    use crate::process::ProcessMemory;
 
     #[test]
-    fn a_row_tells_median_and_worst() {
-        let line = |resident: u64, edits_ms: Vec<f64>| Line {
+    fn a_row_shows_median_and_worst() {
+        let line = |resident: u64, edits_ms: Vec<f64>| ScaleResult {
             at: String::new(),
             program_bytes: 1,
             clusters: 20,
@@ -57,15 +57,15 @@ mod tests {
             leads_ms: 200,
             applied_ms: 1500,
             rest_seconds: 60,
-            at_rest: Memory { resident, peak: resident },
+            at_rest: ProcessMemory { resident, peak: resident },
             computed_ms: 600,
             requests: 40,
             reconciliations: 0,
             edits_ms,
-            at_end: Memory { resident, peak: 40960 },
+            at_end: ProcessMemory { resident, peak: 40960 },
         };
-        let told = table(&[line(20480, vec![30.0, 10.0]), line(30720, vec![20.0])]);
-        let row = told.lines().nth(2).unwrap();
+        let text = table(&[line(20480, vec![30.0, 10.0]), line(30720, vec![20.0])]);
+        let row = text.lines().nth(2).unwrap();
         assert_eq!(
             row,
             "| 20 | 3 | 2 | 0.2 | 1.5 | 20.0, at most 30.0 | 40.0 | 1.00 | 2.00 | 60 | 3 | 20 | 30 | 30 | 30 |"
