@@ -1,6 +1,7 @@
-# Asynchronous durability: a commit waits for no other member. The price: a failover may lose what the last member to
-# follow had not received, up to maxLag; how much it was is told in status.lastFailover. Failovers are slower too, since
-# here alone safety needs time: a lease of at least 15 seconds.
+# Asynchronous durability: a commit does not wait for a standby. In return, a failover may lose the commits
+# that the new primary had not received, up to maxLag. status.lastFailover reports how much was lost.
+# Failovers are also slower, because this is the only mode in which they must wait for a lease of at least 15
+# seconds to expire.
 #
 #   kubectl apply -f examples/asynchronous.yaml
 #   kubectl wait postgrescluster/fast --for=condition=Ready --timeout=5m

@@ -1,5 +1,5 @@
-# The classic names: writes go to the Service `pgwrite`, reads to `pgread`, whatever the cluster is called. One cluster
-# of these names per namespace.
+# The classic names: writes go to the Service `pgwrite` and reads to `pgread`, whatever the cluster is called.
+# Only one cluster per namespace can use these names.
 #
 #   kubectl apply -f examples/classic-names.yaml
 #   kubectl wait postgrescluster/classic --for=condition=Ready --timeout=5m

@@ -1,5 +1,5 @@
-# The smallest cluster: three members, quorum durability with one acknowledgement, TLS, a database `app` owned by the
-# role `app`. Everything that is not said here has a default.
+# The smallest manifest. The defaults give three members, quorum durability with one acknowledgment, TLS, and
+# a database `app` owned by the role `app`.
 #
 #   kubectl apply -f examples/minimal.yaml
 #   kubectl wait postgrescluster/pg --for=condition=Ready --timeout=5m

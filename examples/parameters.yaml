@@ -1,6 +1,6 @@
-# Settings of PostgreSQL. What a reload can change is reloaded; what needs a restart is restarted member by member, the
-# primary last and in place, which takes a second. Settings that the operator owns (fsync, synchronous_standby_names, wal_level,
-# …) are refused with a message that says so.
+# PostgreSQL parameters. A change is applied by a reload if possible. Otherwise the members restart one by
+# one. The primary restarts last and in place, which takes a second. Parameters that the operator owns (fsync,
+# synchronous_standby_names, wal_level, …) are refused with an explanation.
 #
 #   kubectl apply -f examples/parameters.yaml
 #   kubectl wait postgrescluster/tuned --for=condition=Ready --timeout=5m
@@ -25,8 +25,8 @@ spec:
       pg_stat_statements.max: "5000"
     sharedPreloadLibraries: [pg_stat_statements]
     hba:
-      # These lines come before the built-in one (hostssl all all all scram-sha-256), and the first line that matches
-      # decides: a laxer line here, such as host … trust, does let people in without TLS or a password.
+      # These lines come before the built-in one (hostssl all all all scram-sha-256), and the first match
+      # decides. So a laxer line here, such as host … trust, admits clients without TLS or a password.
       - hostssl app app 10.0.0.0/8 scram-sha-256
   resources:
     requests:

@@ -1,6 +1,7 @@
-# Two members. A commit waits for the other one; when that one is gone for shrinkAfter, the primary goes on alone and the
-# other is not electable until it has caught up again: writes survive the loss of either, and nothing acknowledged is
-# lost. `whenShort: block` would rather stop writes than have one copy only.
+# Two members. A commit waits for the standby. If the standby is gone for shrinkAfter, the primary continues
+# alone, and the standby cannot be elected until it has caught up. So writes continue after the loss of either
+# member, and no acknowledged commit is lost. `whenShort: block` would stop writes instead of keeping only one
+# copy.
 #
 #   kubectl apply -f examples/two-instances.yaml
 #   kubectl wait postgrescluster/pair --for=condition=Ready --timeout=5m

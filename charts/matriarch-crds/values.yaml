@@ -1,1 +1,1 @@
-# Nothing can be set: the definitions are generated from the product's source.
+# This chart has no settings. Its CRDs are generated from the product's source.

@@ -1,31 +1,31 @@
-# The custom resource definitions come along, are upgraded, and stay on uninstall. Set to false when
-# charts/matriarch-crds is a release of its own.
+# Installs and upgrades the CRDs with this chart. They are kept on uninstall. Set to false if you install
+# charts/matriarch-crds as a separate release.
 matriarch-crds:
   enabled: true
 
-# One replica works, the other waits for the leadership. No database needs either of them to fail over.
+# One replica is active and the other stands by. Databases fail over without the operator.
 replicas: 2
 
-# The product's image: operator and agent.
+# The image with the operator and the agent.
 image:
   repository: matriarch
   # Default: the chart's appVersion.
   tag: ""
-  # Such as sha256:4f5e…: exactly this image, whatever the tag says.
+  # Such as sha256:4f5e…. If set, the tag is ignored.
   digest: ""
   pullPolicy: IfNotPresent
 
-# The image from which an init container copies the agent into every database pod. Empty: the image above.
-# A running cluster keeps the one that it has until its members are replaced for a new image of PostgreSQL or restarted.
+# The image from which an init container copies the agent into every database pod. Default: the image above. A
+# running cluster keeps its agent until its members are restarted or get a new PostgreSQL image.
 agentImage: ""
 
-# Secrets with which the operator's image is pulled, such as [{name: registry}]. Members pull their images with Secrets of the
-# same names in their own namespace, unless spec.podTemplate of their cluster names others.
+# The pull Secrets for the operator's image, such as [{name: registry}]. Members use Secrets of the same names
+# in their own namespace, unless their cluster's spec.podTemplate names others.
 imagePullSecrets: []
 
-# The PostgreSQL image of clusters without spec.image, by major version. Stock images work. Another image here is rolled
-# out to running clusters as their spec.update allows. Write a tag with a minor version, since the operator tells by it
-# which clusters are outdated.
+# The PostgreSQL image of clusters without spec.image, by major version. Stock images work. A change here is
+# rolled out to running clusters as their spec.update allows. Use tags with a minor version, because the
+# operator reads the tag to find outdated clusters.
 postgresImages:
   "15": postgres:15.20
   "16": postgres:16.16
@@ -33,31 +33,33 @@ postgresImages:
   "18": postgres:18.7
   "19": postgres:19.0
 
-# The major version of clusters that name none; it needs an image above.
+# The major version of clusters that specify none. It must be listed in postgresImages.
 defaultMajor: 17
 
-# Namespaces to look after. Empty: all of them (ClusterRole). Given: Roles in these namespaces only; they must exist.
-# A namespaced operator may not read Nodes: it cannot see that a member's node is gone, so it gives up such a member's
-# volume only with failover.replaceAfter, and status.members[].zone stays empty.
+# The namespaces to manage, which must exist. If empty, the operator manages all namespaces with a
+# ClusterRole. Otherwise it gets only Roles and cannot read Nodes. It then cannot see that a member's node is
+# gone, so it replaces such a member's volume only with failover.replaceAfter, and status.members[].zone stays
+# empty.
 watchNamespaces: []
 
-# On OpenShift, the platform assigns the users of the operator and of new clusters. `auto` asks the API server, which
-# `helm template` cannot do: write true there.
+# On OpenShift, the platform assigns the UIDs of the operator and of new clusters. `auto` asks the API server.
+# `helm template` cannot do that, so set true when you use it for OpenShift.
 openshift: auto
 
-# The DNS domain of Services, for the names in certificates. Empty: the operator finds it out.
+# The DNS domain of Services, for the names in certificates. If empty, the operator detects it.
 clusterDomain: ""
 
-# How many clusters are worked on at the same time.
+# How many clusters are reconciled concurrently.
 concurrency: 8
 
 podTemplate:
-  # Let spec.podTemplate of a PostgresCluster reach the node: hostPath volumes, host namespaces and ports, privileged
-  # containers and whatever else the pod security standard `baseline` forbids. Whoever may create PostgresClusters then
-  # has these rights too, wherever the namespace's own pod security admits them.
+  # Lets the spec.podTemplate of a PostgresCluster access the node: hostPath volumes, host namespaces and
+  # ports, privileged containers, and everything else that the pod security standard `baseline` forbids. Every
+  # user who may create PostgresClusters then has this access, unless the namespace's pod security level
+  # forbids it.
   allowHostAccess: false
 
-# Filter of the log, such as info or operator=debug,info.
+# The log filter, such as info or operator=debug,info.
 log: info
 
 http:
@@ -79,23 +81,24 @@ serviceAccount:
 
 rbac:
   create: true
-  # Let the built-in roles admin, edit and view include PostgresClusters.
+  # Adds the rights for PostgresClusters to the built-in roles admin, edit and view.
   aggregate: true
 
-# ValidatingAdmissionPolicies for what Kubernetes' own rights cannot say: members change nothing on a pod but its label
-# `role`, and make EndpointSlices and Events for their own cluster only. docs/security.md lists what they refuse. One more
-# refuses PostgresClusters with parameters that belong to the operator, which otherwise only their condition SpecValid does.
-# Cluster-wide objects; whoever installs must be allowed to create them.
+# ValidatingAdmissionPolicies for limits that RBAC cannot express. Members may change only the label `role` of
+# a pod, and may create EndpointSlices and Events only for their own cluster (see docs/security.md). Another
+# policy refuses PostgresClusters that set parameters owned by the operator. Without it, only the condition
+# SpecValid reports them. The policies are cluster-wide, so the installing user must be allowed to create
+# them.
 admissionPolicy:
   enabled: true
-  # Another one for the operator itself: it writes only what belongs to a PostgresCluster, and nothing in kube-system.
+  # Also limit the operator: it may write only objects of a PostgresCluster, and nothing in kube-system.
   operator: true
 
 disruptionBudget:
   enabled: true
 
 podMonitor:
-  # Needs the definitions of the Prometheus operator.
+  # Needs the CRDs of the Prometheus operator.
   enabled: false
   labels: {}
 
@@ -103,11 +106,11 @@ podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
-# Empty: replicas prefer different nodes.
+# If empty, the replicas prefer different nodes.
 affinity: {}
 priorityClassName: ""
 
-# Fit for the pod security standard `restricted`.
+# These defaults meet the pod security standard `restricted`.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -1,5 +1,6 @@
-# A program that must run once: started where the pod leads, ended with all its children before another pod may lead, and a
-# Service that leads to it. The init container copies the elector, which is one static program, beside the application.
+# Runs a program in only one pod at a time, behind a Service. The elector starts the program when its pod
+# becomes leader, and stops it with all its children before another pod may lead. An init container copies the
+# elector, a single static binary, into the application's container.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -10,7 +11,7 @@ kind: Lease
 metadata:
   name: singleton
 ---
-# No selector: the leader writes the EndpointSlice.
+# The Service has no selector, because the leader writes the EndpointSlice.
 apiVersion: v1
 kind: Service
 metadata:
@@ -73,7 +74,7 @@ spec:
       initContainers:
         - name: copy
           image: matriarch:0.1.0
-          # The image has no shell: the program copies itself.
+          # The image has no shell, so the elector copies itself.
           command: [/usr/local/bin/matriarch-elector, __copy, /elector/matriarch-elector]
           volumeMounts:
             - {name: elector, mountPath: /elector}

@@ -1,11 +1,12 @@
-# Three replicas of a web application, of which one leads. The elector beside each tells who: GET http://localhost:4040.
-# The application here is a loop that asks every 100 ms and says what it heard; put yours in its place.
+# Three replicas of a web application, of which one leads. Each has an elector sidecar that returns the
+# leader's name at http://localhost:4040. The application here only polls that URL every 100 ms and prints the
+# response. Replace it with your own.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: web
 ---
-# The Lease is made here, so that the candidates need no right to create Leases, which cannot be limited to a name.
+# Creating the Lease here spares the candidates the right to create Leases, which cannot be limited to a name.
 apiVersion: coordination.k8s.io/v1
 kind: Lease
 metadata:

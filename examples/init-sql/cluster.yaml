@@ -1,11 +1,11 @@
-# SQL that runs once, when the cluster is made, before any client gets in. docs/operations.md#sql-for-a-new-cluster says what it
-# can do.
+# SQL that runs once when the cluster is created, before any client can connect. See
+# docs/operations.md#sql-for-a-new-cluster.
 #
 #   kubectl apply -f examples/init-sql/cluster.yaml
 #   kubectl wait postgrescluster/seeded --for=condition=Ready --timeout=5m
 #   kubectl exec seeded-0 -c postgres -- psql -U postgres app -c '\dt shop.*'
 #
-# What an error in a file looks like, and that an edit of the ConfigMap corrects it:
+# If a file has an error, read the message and correct the ConfigMap:
 #   kubectl get postgrescluster seeded -o jsonpath='{.status.conditions[?(@.type=="Ready")].message}'
 #   kubectl edit configmap seeded-init
 apiVersion: v1

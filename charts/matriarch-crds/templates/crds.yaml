@@ -1,7 +1,7 @@
 {{- /*
-The definitions are templates, not files of Helm's own `crds` directory, so that `helm upgrade` upgrades them; and they
-are kept on `helm uninstall`, since removing a definition removes every cluster of that kind. Their text is passed on
-as it is: a round trip through fromYaml would write large integers as floating-point numbers.
+The CRDs are templates instead of files in Helm's `crds` directory, so that `helm upgrade` upgrades them.
+`helm uninstall` keeps them, because removing a CRD deletes every cluster. Their text is not parsed: a round
+trip through fromYaml would write large integers as floating-point numbers.
 */ -}}
 {{- $keep := "metadata:\n  annotations:\n    helm.sh/resource-policy: keep" }}
 {{- range $path, $_ := .Files.Glob "files/*.yaml" }}

@@ -15,13 +15,13 @@
 {{- end -}}
 {{- end -}}
 
-{{- /* The name of cluster-wide objects. Several namespaced installations may have the same release name. */ -}}
+{{- /* Names cluster-wide objects. Namespaced installations add their namespace to be unique. */ -}}
 {{- define "operator.globalName" -}}
 {{- include "operator.fullname" . -}}
 {{- if .Values.watchNamespaces }}.{{ .Release.Namespace }}{{ end -}}
 {{- end -}}
 
-{{- /* Not empty on OpenShift. */ -}}
+{{- /* Renders "true" on OpenShift, and nothing elsewhere. */ -}}
 {{- define "operator.openshift" -}}
 {{- $detected := .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
 {{- if ternary .Values.openshift $detected (kindIs "bool" .Values.openshift) }}true{{ end -}}
@@ -56,14 +56,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
 {{- /*
-What the operator may do in a namespace that it looks after. It grants members rights of their own by name, and
-Kubernetes lets nobody grant what he does not hold: every verb in a member's Role must be in here.
+The operator's rights in each namespace that it manages. It creates a Role for the members of each cluster.
+Kubernetes lets an account grant only rights that it holds, so every verb of that Role must be listed here.
 */ -}}
 {{- define "operator.rules" -}}
 - apiGroups: [matriarch.dev]
   resources: [postgresclusters, postgresroles, postgresdatabases]
   verbs: [get, list, watch, patch]
-# The temporary clusters of restore drills.
+# Restore drills create and delete temporary clusters.
 - apiGroups: [matriarch.dev]
   resources: [postgresclusters]
   verbs: [create, delete]
@@ -73,7 +73,7 @@ Kubernetes lets nobody grant what he does not hold: every verb in a member's Rol
 - apiGroups: [matriarch.dev]
   resources: [postgresclusters/status, postgresroles/status, postgresdatabases/status, postgresbackups/status]
   verbs: [get, patch]
-# Owner references that block the owner's deletion need it where OwnerReferencesPermissionEnforcement is on.
+# With the admission plugin OwnerReferencesPermissionEnforcement, setting blockOwnerDeletion needs this right.
 - apiGroups: [matriarch.dev]
   resources: [postgresclusters/finalizers]
   verbs: [update]
@@ -103,7 +103,8 @@ Kubernetes lets nobody grant what he does not hold: every verb in a member's Rol
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get, list, watch]
-# What Kubernetes made of a selector that somebody gave to pgwrite or pgread (K1).
+# If a user adds a selector to pgwrite or pgread, Kubernetes creates Endpoints, which the operator removes
+# (K1).
 - apiGroups: [""]
   resources: [endpoints]
   verbs: [get, delete]

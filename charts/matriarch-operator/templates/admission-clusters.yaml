@@ -1,7 +1,8 @@
 {{- if .Values.admissionPolicy.enabled }}
 {{- /*
-Whoever applies a PostgresCluster with parameters that belong to the operator learns of all of them at once. The schema cannot
-say it, since it leaves the type of values open, so that they need no quotes. The operator refuses the same in SpecValid.
+Refuses a PostgresCluster that sets parameters owned by the operator, and names all of them in one message.
+The CRD's schema cannot check this, because it leaves the values untyped so that they need no quotes. The
+operator reports the same errors in the condition SpecValid.
 */}}
 {{- $name := printf "%s-parameters" (include "operator.globalName" .) }}
 {{- $owned := list }}
@@ -28,7 +29,7 @@ spec:
         operations: [CREATE, UPDATE]
         resources: [postgresclusters]
   matchConditions:
-    # Finalizers and labels of a cluster change whatever its parameters are.
+    # Check only new or changed parameters, so that finalizers and labels can always be updated.
     - name: parameters-change
       expression: >-
         request.operation == 'CREATE'

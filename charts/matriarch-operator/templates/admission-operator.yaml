@@ -1,7 +1,7 @@
 {{- if and .Values.admissionPolicy.enabled .Values.admissionPolicy.operator }}
 {{- /*
-What the operator may not write although its role cannot say so: labels, owners and content are no part of a role. The
-kinds are those that it may write at all, so that another rule in `operator.rules` is limited from the start.
+Limits the operator's writes by labels, owners and content, which RBAC cannot express. The policy matches the
+resources in `operator.rules`, so a rule that is added there is limited automatically.
 */}}
 {{- $name := printf "%s-operator" (include "operator.globalName" .) }}
 apiVersion: admissionregistration.k8s.io/v1
@@ -29,21 +29,22 @@ spec:
   variables:
     - name: kind
       expression: request.resource.resource
-    # As it was, since a label that a request adds proves nothing; only a new object has no other.
+    # Check the stored object, because the request itself could add our label. Only a CREATE has none.
     - name: before
       expression: "request.operation == 'CREATE' ? object : oldObject"
     - name: labels
       expression: variables.before.metadata.?labels.orValue({})
     - name: member
       expression: "request.operation == 'DELETE' ? '' : object.metadata.?labels[?'matriarch.dev/cluster'].orValue('') + '-member'"
-    # Resources of users, Events about them, and the Lease of the operator's replicas.
+    # Our custom resources, Events about them, and the Lease for the operator's leader election.
     - name: own
       expression: >-
         request.resource.group == 'matriarch.dev'
         || (variables.kind == 'events' && variables.before.?regarding.apiVersion.orValue('').startsWith('matriarch.dev/'))
         || (variables.kind == 'leases' && request.namespace == '{{ .Release.Namespace }}'
         && variables.before.metadata.name == 'matriarch-operator')
-    # A Secret with a password that a user made for a cluster gets the cluster's label first, and nothing else changes.
+    # The operator adopts a password Secret that a user has created by adding the cluster's label. The data
+    # must not change in that request.
     - name: name
       expression: "request.operation == 'DELETE' ? '' : object.metadata.?labels[?'matriarch.dev/cluster'].orValue('')"
     - name: adoption
@@ -51,7 +52,7 @@ spec:
         variables.kind == 'secrets' && request.operation == 'UPDATE'
         && object.metadata.name in [variables.name + '-app', variables.name + '-superuser']
         && object.?data == oldObject.?data
-    # A temporary cluster, which belongs to the one whose backups it proves.
+    # The temporary cluster of a restore drill, which is owned by the cluster whose backups it tests.
     - name: drill
       expression: >-
         variables.before.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == 'PostgresCluster'
@@ -67,7 +68,8 @@ spec:
         request.namespace != 'kube-system' || variables.own
         || (request.operation == 'DELETE' && 'matriarch.dev/cluster' in variables.labels)
       message: the operator runs no databases in kube-system; make the PostgresCluster in a namespace of its own, or set the chart value admissionPolicy.operator to false
-    # Kubernetes, or somebody, may have pointed a Service of a cluster elsewhere: what did it has no labels of ours (K1).
+    # Endpoints and EndpointSlices may be deleted without our labels, because Kubernetes or a user may have
+    # created one that misroutes a cluster's Service (K1).
     - expression: >-
         variables.own || variables.adoption
         || 'matriarch.dev/cluster' in variables.labels || 'matriarch.dev/databases' in variables.labels
@@ -81,7 +83,7 @@ spec:
         || (variables.kind == 'postgresbackups' && request.operation != 'UPDATE' && variables.before.spec.?existing.hasValue())
         || (variables.kind == 'postgresclusters' && request.operation != 'UPDATE' && variables.drill)
       message: the operator changes the status and the finalizers of its resources, and nothing that people ask for
-    # Whoever can read Secrets could otherwise have a token made for any ServiceAccount.
+    # The operator can read Secrets, so a token Secret would give it the token of any ServiceAccount.
     - expression: >-
         variables.kind != 'secrets' || request.operation == 'DELETE' || object.type in ['Opaque', 'kubernetes.io/basic-auth', 'kubernetes.io/tls']
       message: the operator makes no Secrets but those with passwords and certificates
@@ -97,8 +99,8 @@ spec:
         && object.subjects.map(subject, subject.kind + ' ' + subject.namespace + '/' + subject.name)
         == ['ServiceAccount ' + request.namespace + '/' + variables.member])
       message: the operator gives rights to nobody but the members of a cluster
-    # The operator could otherwise pass its own rights to a member, whom this policy does not limit. The members'
-    # policies recognise a member by its right to patch the status, so the Role must have that right.
+    # The operator could otherwise pass its own rights to a member, which this policy does not limit. The
+    # members' policies recognize a member by its right to patch the status, so the Role must have that right.
     - expression: >-
         variables.kind != 'roles' || request.operation == 'DELETE' || (object.metadata.name == variables.member
         && object.rules.exists(rule, rule.apiGroups == ['matriarch.dev'] && rule.resources == ['postgresclusters/status']

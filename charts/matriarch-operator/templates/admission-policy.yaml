@@ -1,8 +1,10 @@
 {{- /*
-What members may not do although their Role cannot say so. A member is the ServiceAccount <cluster>-member. Other people's
-may be called so too: only one that may patch the status of a PostgresCluster of that name is a member. Whoever may patch
-the status of every PostgresCluster is somebody else as well; that is only asked (`variables.administrator`) before a
-refusal, because a webhook that authorises may answer it, and a failover must not wait for one.
+Limits the writes of members in ways that RBAC cannot express.
+
+A member is the ServiceAccount <cluster>-member. An unrelated account may have such a name too, so an account
+counts as a member only if it may patch the status of the PostgresCluster <cluster>. An account that may patch
+the status of every PostgresCluster is exempt (`variables.administrator`). That check runs only just before a
+refusal, because it may call an authorization webhook, and a failover must not wait for that.
 */}}
 {{- define "operator.memberPolicy" }}
   failurePolicy: Fail
@@ -28,8 +30,8 @@ refusal, because a webhook that authorises may answer it, and a failover must no
 {{- if .Values.admissionPolicy.enabled }}
 {{- $name := include "operator.globalName" . }}
 {{- /*
-K18. The Role of a member lets it patch the pods of its cluster, for the label `role`; the same right would let it change
-their images.
+A member may patch the pods of its cluster to set the label `role`. Without this policy, the same right would
+let it change their images (K18).
 */}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -68,8 +70,9 @@ spec:
       reason: Forbidden
 ---
 {{- /*
-K2. `create` cannot be limited by name in a Role, and the label that ties a slice to its Service is content. So a slice is
-made only under a name that its member may update, and the label follows from the name. Nobody can tell whose an address is.
+A Role can limit neither `create` by name nor the label that ties an EndpointSlice to its Service. So a member
+may create a slice only under a name that it may update, and the label must match that name. The addresses are
+not checked, because a policy cannot know which pod owns an address (K2).
 */}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -107,7 +110,7 @@ spec:
       message: a member's EndpointSlice is owned by its PostgresCluster and nobody else
       reason: Forbidden
 ---
-{{- /* Events cannot be limited by name either: theirs are random. */}}
+{{- /* A Role cannot limit Events by name either, because their names are random. */}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -39,7 +39,7 @@ spec:
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
-      # Work under way may end, then the leadership is released.
+      # Leaves time to finish running reconciles and to release the leader Lease.
       terminationGracePeriodSeconds: 30
       containers:
         - name: operator
@@ -69,7 +69,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # By these, NetworkPolicies of clusters find the operator. A variable, since an older image refuses new flags.
+            # The NetworkPolicies of clusters select the operator by these labels. This is a variable instead
+            # of a flag, because an older image refuses unknown flags.
             - name: MATRIARCH_POD_LABELS
               value: "app.kubernetes.io/name={{ include "operator.name" . }},app.kubernetes.io/instance={{ .Release.Name }}"
             {{- with .Values.imagePullSecrets }}

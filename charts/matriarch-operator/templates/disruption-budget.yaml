@@ -8,7 +8,7 @@ metadata:
     {{- include "operator.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # A replica that is not ready protects nobody: it must not block a node's drain.
+  # A replica that is not ready does no work, so it must not block the drain of a node.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

@@ -1,6 +1,6 @@
 {{- /*
-The Lease is made here, empty, because replicas wait for a missing one as long as for a silent holder. Its spec is the
-replicas' own.
+The chart creates the Lease, because replicas wait as long before they create a missing Lease as before they
+replace a silent holder. It has no spec here, because the replicas write that.
 */ -}}
 apiVersion: coordination.k8s.io/v1
 kind: Lease

@@ -40,8 +40,8 @@ metadata:
     {{- include "operator.labels" . | nindent 4 }}
 rules:
   {{- include "operator.rules" . | nindent 2 }}
-  # Members of nodes that are gone are replaced, and zones are shown. A Role cannot give these: with watchNamespaces only
-  # failover.replaceAfter replaces members.
+  # Needed to replace members whose node is gone, and to show zones. A Role cannot grant these rights, so with
+  # watchNamespaces only failover.replaceAfter replaces members.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get, list]
