@@ -30,7 +30,7 @@ use rustix::process::Signal;
 use crate::cache::Cache;
 use crate::command;
 use crate::golang::RigPrograms;
-pub(crate) use layout::CONTROLLER;
+pub(crate) use layout::CONTROL_PLANE_RIG;
 use layout::{RigLayout, RigNode};
 pub(crate) use started::StartedRig;
 

@@ -9,11 +9,16 @@ mod environments;
 mod layers;
 
 use std::process::ExitCode;
+use std::thread;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
 
+use crate::cache::Cache;
+use crate::golang::{KUBERNETES, RigPrograms};
+use crate::rig::StartedRig;
+use crate::{images, packages};
 use counts::Counts;
 
 /// Runs tests.
@@ -22,41 +27,42 @@ pub(crate) struct Arguments {
     /// Only this layer.
     #[arg(value_enum)]
     layer: Option<Layer>,
-    /// For `e2e`, `operator` and `postgres`: only what has one of these in its name. For `environments`: versions, such as 1.34.
+    /// For `e2e`, `operator` and `postgres`: run only tests whose name contains one of these. For
+    /// `environments`: Kubernetes versions, such as 1.34.
     names: Vec<String>,
-    /// For `e2e`: also those that take too long for CI. For `postgres` and `agent`: everything on every major version, and die
-    /// after every step. For `operator`: die after every write.
+    /// Run the long form: all scenarios of `e2e`; `postgres` and `agent` on every major version, with a crash
+    /// after every step; `operator` with a crash after every write.
     #[arg(long)]
     all: bool,
     /// For `postgres` and `agent`: only this major version of PostgreSQL.
     #[arg(long)]
     major: Option<u8>,
-    /// For `sim`: a smaller form of it so many times, each with seeds of its own.
+    /// For `sim`: run a short form of the layer this many times, each time with new seeds.
     #[arg(long)]
     repeat: Option<u64>,
-    /// With `--repeat`: leave the first ones out, which were run before.
+    /// With `--repeat`: skip this many repetitions, to resume an earlier run.
     #[arg(long, default_value_t = 0, requires = "repeat")]
     after: u64,
     /// For the scenario `upgrade`: the revision to upgrade from.
     #[arg(long, default_value = "9e8ea5b")]
     from: String,
-    /// For `e2e`: stop at the first failure and leave everything as it is, the rig too.
+    /// For `e2e`: stop at the first failure, and keep the rig and its clusters for inspection.
     #[arg(long)]
     keep: bool,
 }
 
-/// A layer; they run in this order, quick ones first.
+/// A group of tests that need the same kind of environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Layer {
     /// House rules, format, lints, generated files.
     Tidy,
-    /// Everything that needs no server.
+    /// Tests that need no server.
     Unit,
     /// The protocol under simulation.
     Sim,
-    /// Facts about PostgreSQL on servers of their own.
+    /// Facts about PostgreSQL, and its adapter, on real servers.
     Postgres,
-    /// The agent ended after each of its steps, on servers of its own.
+    /// Real agents and PostgreSQL servers, with crashes between the agent's steps.
     Agent,
     /// The operator against an API server without nodes.
     Operator,
@@ -64,8 +70,8 @@ enum Layer {
     Chart,
     /// Scenarios on a real Kubernetes.
     E2e,
-    /// The demonstration and some scenarios on other versions of Kubernetes, with IPv6 and dual stack. Only by name or
-    /// with `--all`.
+    /// The demonstration and some scenarios on other versions of Kubernetes, with IPv6 and dual stack. Runs
+    /// only when named or with `--all`.
     Environments,
 }
 
@@ -87,56 +93,89 @@ impl Layer {
             Self::Environments => environments::run(&arguments.names),
         }
     }
-}
 
-/// Runs the layers and prints each one's time and the closing line.
-#[expect(clippy::unnecessary_wraps, reason = "every subcommand has this form")]
-pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let chosen: Vec<Layer> = match arguments.layer {
-        Some(Layer::E2e) if arguments.all && arguments.names.is_empty() => {
-            vec![Layer::E2e, Layer::Environments]
-        }
-        Some(layer) => vec![layer],
-        None => {
-            let layers = Layer::value_variants().iter().copied();
-            layers.filter(|layer| arguments.all || *layer != Layer::Environments).collect()
-        }
-    };
-    let mut total = Counts::default();
-    let (mut lines, mut failures) = (Vec::new(), Vec::new());
-    let mut rig = None;
-    for layer in chosen {
-        let name = layer.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
+    /// Times `work`. An error counts as one failed test, so that the other layers still run.
+    fn measure(self, work: impl FnOnce() -> Result<Counts>) -> LayerResult {
+        let name = self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
         println!("==== {name}");
         let started = Instant::now();
-        let ready = if layer.needs_rig() && rig.is_none() {
-            layers::rig().map(|started| rig = started)
-        } else {
-            Ok(())
-        };
-        // A layer that cannot start counts as one failure, and the others still run.
-        let counts = ready.and_then(|()| layer.run(arguments)).unwrap_or_else(|error| {
+        let counts = work().unwrap_or_else(|error| {
             println!("{name}: {error:#}");
             Counts::failed(format!("{error:#}"))
         });
         let line = format!("{name:<10} {:>7.1} s  {counts}", started.elapsed().as_secs_f64());
         println!("---- {line}");
-        lines.push(line);
-        failures.extend(counts.failures.iter().map(|told| format!("{name}: {told}")));
-        total += counts;
+        LayerResult { name, line, counts }
+    }
+}
+
+/// The result of one layer, and its line in the closing table.
+struct LayerResult {
+    name: String,
+    line: String,
+    counts: Counts,
+}
+
+/// Runs the chosen layers, and prints the time of each, the failures and the totals.
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    let mut rig = None;
+    let mut results = Vec::new();
+    let layers: &[Layer] = match &arguments.layer {
+        Some(Layer::E2e) if arguments.all && arguments.names.is_empty() => &[Layer::E2e, Layer::Environments],
+        Some(layer) => std::slice::from_ref(layer),
+        None => {
+            results = run_layers_without_kubernetes(arguments)?;
+            let rest = &[Layer::Operator, Layer::Chart, Layer::E2e, Layer::Environments];
+            if arguments.all { rest } else { &rest[..3] }
+        }
+    };
+    for layer in layers {
+        results.push(layer.measure(|| {
+            if layer.needs_rig() && rig.is_none() {
+                rig = StartedRig::unless_running(None, &[])?;
+            }
+            layer.run(arguments)
+        }));
+    }
+    let mut total = Counts::default();
+    for result in &results {
+        total += result.counts.clone();
     }
     match rig {
         Some(rig) if arguments.keep && total.failed > 0 => rig.keep(),
         other => drop(other),
     }
     println!("====");
-    for line in lines {
-        println!("{line}");
+    for result in &results {
+        println!("{}", result.line);
     }
-    // Long lines are cut, so that the end of a log shows every failure. They were printed in full before.
-    for line in failures.iter().flat_map(|failure| failure.lines()) {
-        println!("{line:.300}");
+    // The failures were printed in full before. Cut long lines here, so that the end of a log shows them all.
+    for LayerResult { name, counts, .. } in &results {
+        for failure in &counts.failures {
+            format!("{name}: {failure}").lines().for_each(|line| println!("{line:.300}"));
+        }
     }
     println!("{} passed, {} failed", total.passed, total.failed);
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs the first five layers. Tests with PostgreSQL servers mostly wait, so a second thread uses the idle
+/// processor time: it runs the simulators, and compiles what the later layers need.
+fn run_layers_without_kubernetes(arguments: &Arguments) -> Result<Vec<LayerResult>> {
+    // Both threads need these packages, and apt cannot run twice at the same time.
+    packages::ensure_installed()?;
+    thread::scope(|scope| {
+        let background = scope.spawn(|| {
+            // On Linux the priority belongs to the thread, and the processes that it starts inherit it.
+            rustix::process::nice(19).context("lowering the priority of the simulators")?;
+            // The layer that needs a program builds it again if this fails, and reports the error then.
+            let _ = Cache::open().and_then(|cache| RigPrograms::ensure(&cache, KUBERNETES));
+            let _ = images::programs("release", &[]);
+            anyhow::Ok(Layer::Sim.measure(|| Layer::Sim.run(arguments)))
+        });
+        let foreground = [Layer::Tidy, Layer::Unit, Layer::Postgres, Layer::Agent];
+        let mut results = Vec::from(foreground.map(|layer| layer.measure(|| layer.run(arguments))));
+        results.push(background.join().map_err(|_| anyhow!("the thread of the simulators panicked"))??);
+        Ok(results)
+    })
 }

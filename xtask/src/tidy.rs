@@ -1,5 +1,5 @@
-//! House rules that a compiler does not check: what may depend on what, how long a file may be, that a module says
-//! what it is for. Each rule returns its offenders, so that all are shown at once.
+//! Checks the project rules that the compiler does not: allowed dependencies, file length and module comments.
+//! Each rule returns all of its violations, so that one run shows everything.
 
 pub(crate) mod deny;
 
@@ -11,13 +11,13 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, command};
 
-/// Lines that a source file may have without its tests.
-const LONGEST: usize = 600;
+/// The maximum number of lines of a source file, not counting its tests.
+const MAX_LINES: usize = 600;
 /// The maximum number of lines of a `main.rs`, which only dispatches and reports.
-const LONGEST_MAIN: usize = 40;
-/// Directories with sources of ours.
+const MAX_LINES_MAIN: usize = 40;
+
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
-/// What a pure crate may depend on, tests aside.
+/// The pure crates, each with the only crates that it may use outside of tests.
 const PURE: [(&str, &[&str]); 1] = [("crates/ha", &["serde", "serde_json", "thiserror"])];
 /// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [
@@ -31,7 +31,7 @@ const IMPURE: [&str; 9] = [
     "std::env",
     "HashMap",
 ];
-/// Crates, each with the crates that it must not depend on.
+/// Crates, each with the crates that it must not depend on. `api` may use `kube` for its derive macro.
 const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
@@ -42,43 +42,43 @@ const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 7] = [
     ("crates/operator", &["agent"]),
 ];
 
-/// Checks house rules and dependencies; with --clippy also what clippy and rustfmt say.
+/// Checks the project's rules for code and dependencies.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Also rustfmt and clippy, with every warning an error.
+    /// Also run rustfmt and clippy, and treat warnings as errors.
     #[arg(long)]
     clippy: bool,
 }
 
-/// Checks everything and prints every offender.
+
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let mut well = true;
+    let mut is_clean = true;
     let tree = checkout::root();
     for (rule, outcome) in house_rules(&tree).into_iter().chain(deny::rules(&tree)) {
         let offenders = outcome.with_context(|| rule.to_owned())?;
         for offender in &offenders {
             println!("{rule}: {offender}");
         }
-        well &= offenders.is_empty();
+        is_clean &= offenders.is_empty();
     }
     if arguments.clippy {
         command::run("rustfmt", checkout::cargo(["fmt", "--all", "--check"]))?;
         command::run("clippy", clippy())?;
     }
-    Ok(if well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Clippy over everything, warnings as errors.
+
 pub(crate) fn clippy() -> std::process::Command {
     checkout::cargo(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
 }
 
-/// Every rule with its offenders.
+/// Checks each rule, and returns its description with its violations.
 pub(crate) fn house_rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>)> {
     vec![
         ("a pure crate depends on nothing impure", pure_dependencies(tree)),
-        ("a pure crate knows neither time nor the outside", pure_sources(tree)),
-        ("worlds that do not know each other", forbidden_dependencies(tree)),
+        ("a pure crate uses no clock and no I/O", pure_sources(tree)),
+        ("no forbidden dependencies", forbidden_dependencies(tree)),
         ("files of at most 600 lines without tests", long_files(tree)),
         ("a main.rs of at most 40 lines", long_mains(tree)),
         ("every module says what it is for", undocumented(tree)),
@@ -103,7 +103,7 @@ fn forbidden_dependencies(tree: &Path) -> Result<Vec<String>> {
     for (directory, forbidden) in FORBIDDEN_DEPENDENCIES {
         for name in dependencies(&tree.join(directory))? {
             if forbidden.contains(&name.as_str()) {
-                // `api` may depend on `kube`, because the CRDs need its derive macro.
+                
                 offenders.push(format!("{directory} depends on {name}"));
             }
         }
@@ -131,7 +131,7 @@ fn long_mains(tree: &Path) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
     for file in all_sources(tree)?.into_iter().filter(|file| file.ends_with("src/main.rs")) {
         let lines = read(&file)?.lines().count();
-        if lines > LONGEST_MAIN {
+        if lines > MAX_LINES_MAIN {
             offenders.push(format!("{}: {lines} lines", file.display()));
         }
     }
@@ -142,7 +142,7 @@ fn long_files(tree: &Path) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
     for file in all_sources(tree)? {
         let lines = without_tests(&read(&file)?).lines().count();
-        if lines > LONGEST {
+        if lines > MAX_LINES {
             offenders.push(format!("{}: {lines} lines", file.display()));
         }
     }
@@ -204,7 +204,7 @@ fn dependency_names(manifest: &str) -> Vec<String> {
     names
 }
 
-/// A file's text up to its tests, which come last.
+/// Returns a file's text without the test module at its end.
 fn without_tests(text: &str) -> &str {
     match text.find("\n#[cfg(test)]\nmod tests {") {
         Some(end) => text.get(..end).unwrap_or(text),
@@ -218,7 +218,7 @@ fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
     for directory in SOURCES {
         for file in sources(&tree.join(directory))? {
             let within = file.strip_prefix(tree).unwrap_or(&file);
-            // `crates/x/tests/…` and `x/tests.rs` hold tests only; the crates below `tests/` are sources.
+            // Skip the first component, because the crates in the top-level `tests/` count as sources.
             let test = within.components().skip(1).any(|part| part.as_os_str() == "tests")
                 || within.file_name().is_some_and(|name| name == "tests.rs");
             if !test {
@@ -283,7 +283,7 @@ mod tests {
         for name in ["backup", "kubernetes", "api", "pki", "wire", "operator"] {
             write(&format!("crates/{name}/Cargo.toml"), "[dependencies]\n");
         }
-        write("tests/e2e/src/main.rs", &format!("//! Long.\n{}", "\n".repeat(LONGEST)));
+        write("tests/e2e/src/main.rs", &format!("//! Long.\n{}", "\n".repeat(MAX_LINES)));
         write("xtask/src/main.rs", "//! Good.\n");
         for (rule, outcome) in house_rules(tree.path()) {
             assert_eq!(outcome.unwrap().len(), 1, "{rule}");

@@ -1,7 +1,7 @@
-//! Programs of this workspace for this machine, tests included.
+//! Compiles programs and tests of this workspace for the host.
 //!
-//! All of them are compiled with `--workspace`, whichever are wanted. For a single package, cargo chooses other
-//! features of the dependencies and compiles them and our own crates once more.
+//! Every build passes `--workspace`. For a single package, cargo would choose other features of the
+//! dependencies, and compile them and our own crates again.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,13 +12,13 @@ use serde_json::Value;
 use crate::servers::Servers;
 use crate::{checkout, command};
 
-/// A test program, as cargo compiled it.
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TestProgram {
     pub(crate) package: String,
-    /// The library, the program or the file that it tests.
+    /// The name of the cargo target: a library, a program or an integration test.
     pub(crate) name: String,
-    /// Whether it is a file or a directory below `tests`.
+    /// Whether this is an integration test, as opposed to the unit tests of a library or program.
     pub(crate) integration: bool,
     path: PathBuf,
     /// The package's directory, in which cargo starts tests.
@@ -31,7 +31,7 @@ impl TestProgram {
         self.in_its_directory(Command::new(&self.path))
     }
 
-    /// The same command, inside the root file system of one major version of PostgreSQL.
+    /// Like [`Self::command`], but inside the root file system of one major version of PostgreSQL.
     pub(crate) fn beside(&self, servers: &Servers) -> Result<Command> {
         let mut runner = servers.runner()?;
         runner.arg(&self.path);
@@ -44,7 +44,7 @@ impl TestProgram {
     }
 }
 
-/// Compiles the test programs that `selection` names in the way of `cargo test`, or all when it is empty.
+/// Compiles test programs. `selection` holds arguments of `cargo test`, and selects all tests when empty.
 pub(crate) fn tests(selection: &[&str]) -> Result<Vec<TestProgram>> {
     let messages = build(&[&["test", "--no-run"], selection].concat(), "build the tests")?;
     Ok(messages.lines().filter_map(|line| test_program(&serde_json::from_str(line).ok()?)).collect())
@@ -72,7 +72,7 @@ fn executable(kind: &str, name: &str, profile: &str) -> Result<Command> {
     Ok(program)
 }
 
-/// Builds with visible progress, then returns what cargo says in JSON about the same build.
+/// Builds with visible progress, then repeats the finished build to get cargo's JSON messages.
 fn build(arguments: &[&str], label: &str) -> Result<String> {
     let cargo = || {
         let mut cargo = checkout::cargo(["--locked"]);
@@ -88,7 +88,8 @@ fn test_program(artifact: &Value) -> Option<TestProgram> {
         return None;
     }
     let manifest = Path::new(artifact["manifest_path"].as_str()?);
-    // `path+file:///src/crates/ha#matriarch-ha@0.1.0`, or without the name when the directory has it.
+    // An ID looks like `path+file:///src/crates/ha#matriarch-ha@0.1.0`. Cargo omits the package's name if
+    // the directory has the same name.
     let id = artifact["package_id"].as_str()?.rsplit(['#', '/']).next()?;
     let package = id.split('@').next()?;
     let directory = manifest.parent()?;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::cache::Cache;
 use crate::checkout;
 use crate::images;
-use crate::rig::{CONTROLLER, StartedRig};
+use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 
 /// Starts the control plane if necessary, and measures. Resumes an interrupted series.
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -18,8 +18,8 @@ pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     if offline {
         return super::run_program(&mut program);
     }
-    let _rig = StartedRig::unless_running(Some(CONTROLLER), &["--nodes", "0"])?;
-    let home = Cache::open()?.path(CONTROLLER);
+    let _rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
+    let home = Cache::open()?.path(CONTROL_PLANE_RIG);
     program
         .env("MATRIARCH_OPERATOR", programs.join("matriarch-operator"))
         .env("MATRIARCH_API_SERVER_KUBECONFIG", home.join("kubeconfig"))

@@ -24,7 +24,7 @@ pub(crate) const MAX_NODES: u8 = 20;
 /// The name of the default rig.
 pub(crate) const DEFAULT_RIG: &str = "rig";
 /// The name of the rig without nodes, on which the operator's tests run.
-pub(crate) const CONTROLLER: &str = "controller";
+pub(crate) const CONTROL_PLANE_RIG: &str = "control";
 
 /// The prefix of the control groups of every rig.
 pub(crate) const EVERY_RIG: &str = "matriarch-";
@@ -226,7 +226,7 @@ mod tests {
     fn invalid_rig_names_are_refused() {
         assert_eq!(validated_name(None).unwrap(), DEFAULT_RIG);
         assert_eq!(validated_name(Some("")).unwrap(), DEFAULT_RIG);
-        assert_eq!(validated_name(Some(CONTROLLER)).unwrap(), CONTROLLER);
+        assert_eq!(validated_name(Some(CONTROL_PLANE_RIG)).unwrap(), CONTROL_PLANE_RIG);
         assert!(validated_name(Some("my-rig")).is_err());
         assert!(validated_name(Some("averylongname")).is_err());
     }

@@ -1,4 +1,4 @@
-//! What each layer runs.
+//! Defines the programs and checks that each layer of tests runs.
 
 use std::ops::Range;
 use std::process::Command;
@@ -10,18 +10,17 @@ use super::counts::{self, Counts};
 use crate::cache::Cache;
 use crate::checkout;
 use crate::deploy::{self, Target};
-use crate::rig::{CONTROLLER, StartedRig};
+use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 use crate::workspace::{self, TestProgram};
 use crate::{command, differential, end_to_end, images, servers, tidy};
 
-/// Seeds of each run in CI. `cargo xtask sim` runs more.
+/// The number of fixed seeds. `cargo xtask sim` can run more.
 const SEEDS: &str = "2000";
-/// Seeds in asynchronous mode, where a lease replaces the quorum.
+
 const ASYNCHRONOUS_SEEDS: &str = "1000";
-/// New seeds of each run, in each mode, so that CI covers more over time than one run can.
+/// Each run also tries this many new seeds per mode, so that CI covers more seeds over time.
 const FRESH_SEEDS: &str = "100";
 
-/// House rules, dependencies, format, lints and generated files.
 pub(super) fn tidy() -> Result<Counts> {
     let mut counts = Counts::default();
     let tree = checkout::root();
@@ -45,7 +44,6 @@ pub(super) fn tidy() -> Result<Counts> {
 /// The test programs that need PostgreSQL servers or an API server; other layers run them.
 const NEED_SERVERS: [&str; 4] = ["servers", "faithful", "api_server", "repository"];
 
-/// Everything that needs no server.
 pub(super) fn unit() -> Result<Counts> {
     let mut counts = Counts::default();
     for program in workspace::tests(&[])? {
@@ -59,9 +57,8 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Simulates the protocol with fixed and new seeds, which must not violate a rule. Checks that every rule is needed:
-/// without it some seed must fail. Checks all states of small electorates. Then does the same for the generic leader
-/// election.
+/// Runs the protocol's simulator and model checker, and the elector's simulator. Each runs twice: with all
+/// rules it must find no violation, and with `--mutations` it must find one when a rule is switched off.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);
@@ -88,9 +85,8 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Seeds of one repetition.
 const REPEATED_SEEDS: u64 = 400;
-/// Seeds of one repetition in asynchronous mode.
+
 const ASYNCHRONOUS_REPEATED_SEEDS: u64 = 100;
 /// How many seeds a repetition tries for each rule that is switched off, until one fails.
 const MUTATION_SEEDS: u64 = 3000;
@@ -120,8 +116,8 @@ fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
     Ok(counts)
 }
 
-/// How many tests of real servers run at once: they wait more than they compute.
-const SERVER_TESTS: &str = "4";
+/// Tests with real servers mostly wait, so more of them run at once than there are cores.
+const SERVER_TEST_THREADS: &str = "4";
 
 /// Names of tests whose result depends on the major version.
 const VERSION_DEPENDENT: [&str; 6] = [
@@ -133,9 +129,8 @@ const VERSION_DEPENDENT: [&str; 6] = [
     "p22_before_its_first_checkpoint",
 ];
 
-/// Facts about PostgreSQL and the steps of the adapter, on real servers: all of them on the oldest and the newest major version,
-/// and on those in between only what differs. `all`: everything on every one, and the adapter's work dies after every step, not
-/// only after some. With `names` only tests that have one of them in their name.
+/// Runs all server tests on the oldest and the newest major version, and only [`VERSION_DEPENDENT`] on the
+/// others. With `all`, every test runs on every version, and crash tests crash after every step.
 pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -147,7 +142,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
         let whole = all || only.is_some() || images::is_oldest_or_newest(servers.major);
         let mut tests = facts.beside(&servers)?;
         tests.args(if whole || !chosen.is_empty() { &chosen[..] } else { &VERSION_DEPENDENT[..] });
-        tests.env("RUST_TEST_THREADS", SERVER_TESTS);
+        tests.env("RUST_TEST_THREADS", SERVER_TEST_THREADS);
         if all {
             tests.env("MATRIARCH_EVERY_STEP", "1");
         }
@@ -168,11 +163,11 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
     Ok(counts)
 }
 
-/// The major version of the agent tests in CI; the long form uses all. The tests of the client judge use it, too.
+/// Without `--all`, the tests of the agent and of the test client run only on this major version.
 const AGENT_MAJOR: u8 = 17;
 
-/// Runs supervisors and agents on real servers with an API server of the tests. In each scenario the agent is ended
-/// after some of its steps; in the long form after every step and on every major version. Then volumes run full.
+/// Runs real supervisors, agents and PostgreSQL servers against a fake API server. The first run kills the
+/// agent between its steps, and the second one (`full`) fills the volumes.
 pub(super) fn agent(all: bool, only: Option<u8>) -> Result<Counts> {
     let mut counts = Counts::default();
     let chosen = |major| only.map_or(all || major == AGENT_MAJOR, |only| only == major);
@@ -188,10 +183,10 @@ pub(super) fn agent(all: bool, only: Option<u8>) -> Result<Counts> {
     Ok(counts)
 }
 
-/// The operator against etcd, API server and controller manager alone, beside any other rig.
+/// Runs the operator against a separate rig that has a control plane but no nodes.
 pub(super) fn operator(all: bool, names: &[String]) -> Result<Counts> {
-    let _rig = StartedRig::unless_running(Some(CONTROLLER), &["--nodes", "0"])?;
-    let home = Cache::open()?.path(CONTROLLER);
+    let _rig = StartedRig::unless_running(Some(CONTROL_PLANE_RIG), &["--nodes", "0"])?;
+    let home = Cache::open()?.path(CONTROL_PLANE_RIG);
     let mut counts = Counts::default();
     for program in workspace::tests(&["--test", "api_server"])? {
         let mut tests = program.command();
@@ -213,7 +208,7 @@ fn compile_test(selection: &[&str]) -> Result<TestProgram> {
     workspace::tests(selection)?.pop().with_context(|| format!("cargo built no test for {selection:?}"))
 }
 
-/// The charts: lint, what they render with every switch on and off, and which values they refuse.
+/// Lints the charts, renders them with each test values file, and checks that the schema refuses bad values.
 pub(super) fn chart() -> Result<Counts> {
     let mut counts = Counts::default();
     for chart in deploy::CHARTS {
@@ -262,8 +257,8 @@ pub(super) fn chart() -> Result<Counts> {
     Ok(counts)
 }
 
-/// The end-to-end scenarios, on a rig with this tree's images and charts; all of them end with the demonstration, which is the
-/// first thing that people type.
+/// Runs the end-to-end scenarios with this checkout's images and charts. A run without `names` ends with
+/// `cargo xtask demo`, because that is the first command that users try.
 pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result<Counts> {
     let mut tests = end_to_end::prepare()?;
     if is_any_chosen(&["upgrade"], names, all) {
@@ -292,18 +287,13 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether one of these is among the scenarios that the end-to-end program chooses by these arguments.
+/// Whether the arguments `names` and `all` select one of `scenarios`, which must all be outside of CI.
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }
 }
 
-/// Starts the rig for the layers that need it.
-pub(super) fn rig() -> Result<Option<StartedRig>> {
-    StartedRig::unless_running(None, &[])
-}
-
-/// Runs a program that is one check.
+/// Runs a program and counts it as one test. Its output is shown only if it fails.
 fn check(label: &str, program: Command) -> Counts {
     match command::run(label, program) {
         Ok(()) => Counts::passed(),
@@ -312,12 +302,12 @@ fn check(label: &str, program: Command) -> Counts {
 }
 
 /// Prints the failure now, and keeps it for the end of the run.
-fn print_failure(told: String) -> Counts {
-    println!("{told}");
-    Counts::failed(told)
+fn print_failure(message: String) -> Counts {
+    println!("{message}");
+    Counts::failed(message)
 }
 
-/// Runs a program that is one check, and prints its output, which is the report.
+/// Runs a program with visible output, and counts it as one test.
 pub(super) fn check_with_output(mut program: Command) -> Counts {
     match program.status() {
         Ok(status) if status.success() => Counts::passed(),
