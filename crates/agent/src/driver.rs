@@ -1,9 +1,12 @@
-//! The agent's main loop: it gathers what this member knows, asks the protocol what to do, and starts it.
+//! The agent's main loop: gathers this member's state, asks the protocol what to do, and starts that work.
 //!
-//! Every turn decides anew from the present state, so nothing has to be remembered as "to do". A turn must never
-//! wait: acts on PostgreSQL, swaps of the record and calls to the API server run as tasks beside the loop, one of
-//! each kind at a time, and a stop replaces any other act. No rule of the protocol is here ([`ha::decide`]). Each act
-//! checks its own preconditions just before its irreversible step.
+//! Every iteration decides from the current state alone, so there is no to-do list. An iteration must never
+//! block. Acts (operations on PostgreSQL and its data directory), compare-and-swaps of the record, and calls
+//! to the API server therefore run as background tasks, at most one of each kind. A stop preempts any other
+//! act.
+//!
+//! The rules of the protocol are in [`ha::decide`], not here. Each act checks its own preconditions again
+//! just before its irreversible step.
 
 mod act;
 mod act_progress;
@@ -28,7 +31,9 @@ mod managed_databases;
 mod measured_volume;
 mod member_pods;
 mod member_problem;
+mod object_changes;
 mod parameters;
+mod peer_presence;
 mod pod_termination;
 mod postgres_probe;
 mod postmaster_watchdog;
@@ -71,7 +76,7 @@ use crate::config::Config;
 use crate::http::StatusHandle;
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
-use act_slot::{Act, ActSlot, EndedAct};
+use act_slot::{ActSlot, EndedAct, SlotAct};
 use context::Context;
 use crash_loop::CrashLoop;
 use decision_log::DecisionLog;
@@ -90,11 +95,10 @@ use switchover_checkpoints::SwitchoverCheckpoints;
 use view::LoopState;
 use wakeups::Wakeups;
 
-/// The longest time between two turns.
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_ITERATION_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the loop until the pod may end and the supervisor knows it, or until an error that only a restart of the
-/// agent can mend.
+/// Runs the main loop. Returns after it has told the supervisor that the pod may end, or with an error that
+/// requires a restart of the agent.
 pub async fn run(
     config: Config,
     api_server: Origin,
@@ -102,7 +106,7 @@ pub async fn run(
     channel: Channel,
     status: StatusHandle,
 ) -> anyhow::Result<()> {
-    Driver::start(config, api_server, postmaster, channel, status).await?.run_turns().await
+    Driver::start(config, api_server, postmaster, channel, status).await?.run_loop().await
 }
 
 struct Driver {
@@ -125,80 +129,91 @@ struct Driver {
     switchover_checkpoints: SwitchoverCheckpoints,
     pod_termination: PodTermination,
     wakeups: Wakeups,
-    /// Dropping it would end the watch.
+    /// Kept only because dropping it would end the watch.
     _lease: Watch<Lease>,
 }
 
 impl Driver {
-    async fn run_turns(mut self) -> anyhow::Result<()> {
+    async fn run_loop(mut self) -> anyhow::Result<()> {
         loop {
             self.context.postmaster.progress().touch();
             self.wait_for_new_probe().await;
             let now = clock::now();
-            let wake_at = match self.run_turn(now) {
-                Some(turned) if turned.finished => {
+            let wake_at = match self.run_iteration(now) {
+                Some(outcome) if outcome.finished => {
                     tracing::info!("PostgreSQL is stopped and nothing is left to do: the pod may end");
                     self.context.postmaster.report_finished()?;
                     self.context.postmaster.supervisor_gone().await;
                     return Ok(());
                 }
-                Some(turned) => turned.wake_at,
+                Some(outcome) => outcome.wake_at,
                 None => None,
             };
-            let pause = wake_at.map_or(LONGEST_PAUSE, |at| clock::until(at).min(LONGEST_PAUSE));
+            let pause =
+                wake_at.map_or(MAX_ITERATION_INTERVAL, |at| clock::until(at).min(MAX_ITERATION_INTERVAL));
             self.wait_for_event(pause).await;
         }
     }
 
-    /// Waits until PostgreSQL was probed after the last act: an older result shows what that act has changed since.
-    /// Meanwhile the channel repeats the last announcement.
+    /// Waits until PostgreSQL has been probed after the last act, because an older result does not show what
+    /// the act changed. Meanwhile the peer channel repeats the last announcement.
     async fn wait_for_new_probe(&mut self) {
         let last_act_ended_at = self.context.last_act_ended_at();
-        let _ =
-            tokio::time::timeout(LONGEST_PAUSE, self.wakeups.wait_for_probe_since(last_act_ended_at)).await;
+        let _ = tokio::time::timeout(
+            MAX_ITERATION_INTERVAL,
+            self.wakeups.wait_for_probe_since(last_act_ended_at),
+        )
+        .await;
     }
 
-    /// Runs one turn. None before the cluster's settings were read, because nothing can be decided without them.
-    fn run_turn(&mut self, now: Instant) -> Option<TurnOutcome> {
+    /// Returns `None` until the cluster's settings have been read, because nothing can be decided without
+    /// them.
+    fn run_iteration(&mut self, now: Instant) -> Option<IterationOutcome> {
         let wanted = self.context.cluster_config.get().settings?;
         let pods: BTreeSet<String> = wanted.members.keys().cloned().collect();
         self.member_pods.watch_exactly(&pods);
         self.member_pods.update_peer_addresses();
         self.routes.watch_write_slices(&wanted.services);
         let terminating = *self.context.postmaster.terminating().borrow();
-        let around = LoopState {
+        let loop_state = LoopState {
             postgres: self.corrected_postgres(),
             route: self.routes.route(),
             swapping: self.swap.is_some(),
             promoting: self.act_slot.may_be_promoting(self.probe.get().probed_at),
             terminating,
         };
-        let mut view = view::gather(&self.context, around)?;
+        let mut view = view::gather(&self.context, loop_state)?;
         self.switchover_checkpoints.hide_leave_request(&self.context, &mut view);
         self.pod_termination.observe_route(&view, now);
         self.context.route_drain.observe(self.routes.points_here(), leads(&view), now);
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // The operator asks for this when it rebuilds a lost record. The answer stays true during this turn: without
-        // a record `decide` orders no swap (`RecordView::Missing`), and while a swap runs there is no answer. The
-        // turn that sees a record again withdraws the answer here, before it begins a swap.
+        // The operator asks for this answer when it rebuilds a lost record. The answer stays true during this
+        // iteration, because `decide` orders no swap while the record is missing, and there is no answer
+        // while a swap runs. The iteration that sees a record again withdraws the answer here, before it
+        // starts a swap.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
         let address = self.context.config.pod_ip.to_string();
-        let mut said = Announcement::compose(&view, &decision, &address, now);
-        self.context.parameters.fill_announcement(&wanted, &self.context.cluster_config.get(), &mut said);
+        let mut announcement = Announcement::compose(&view, &decision, &address, now);
+        self.context.parameters.fill_announcement(
+            &wanted,
+            &self.context.cluster_config.get(),
+            &mut announcement,
+        );
         let closed = self.context.server_facts.get().gate == Gate::Closed;
-        if said.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view) {
-            // Its gate is closed, so `pgread` must not contain it. The named successor is the exception: it is
-            // primary in a moment, and a change of `pgread` before that would delay the change that leads writers to
-            // it (K4).
-            said.condition = Condition::Starting;
+        if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
+        {
+            // A standby with a closed gate must not be in `pgread`. The successor in a switchover is exempt:
+            // it is about to become primary, and updating `pgread` first would delay the update of `pgwrite`
+            // (K4).
+            announcement.condition = Condition::Starting;
         }
-        self.context.channel.announce(said.clone());
+        self.context.channel.announce(announcement.clone());
         let cluster_uid = &wanted.cluster.uid;
-        let found = self.context.findings.borrow().clone();
-        self.status.set_findings(&found);
+        let findings = self.context.findings.borrow().clone();
+        self.status.set_findings(&findings);
         self.status.set_progress(self.context.act_progress.text());
         let readiness = self.status.readiness();
         self.watch_for_crash_loop(readiness.is_ready(), now);
@@ -206,31 +221,31 @@ impl Driver {
             readiness: &readiness,
             decision: &decision,
             failing: self.act_slot.repeated_failure(now).or(self.crash_loop.failure(now)),
-            volume: found.volume.as_deref(),
+            volume: findings.volume.as_deref(),
         };
         let problem = self.problem.observe(seen, now);
-        let mut notes = found.notes(problem);
+        let mut notes = findings.notes(problem);
         let is_underway = !seen.readiness.is_ready() && seen.failing.is_none();
         notes.recovering = self.long_recovery.observe(&view.postgres, is_underway, now);
         if self.context.cluster_config.get().databases.is_some() {
             notes.databases = self.context.databases.report();
         }
-        self.context.archiving.note(&wanted, &mut notes);
+        self.context.archiving.add_to_notes(&wanted, &mut notes);
         let archived_until = |repository: &str| self.context.archiving.archived_until(repository);
         self.status.metrics().observe_backups(notes.backup.as_deref(), archived_until);
         self.context.channel.note(notes.clone());
         let mut others = self.context.channel.notes();
-        member_problem::explain_rejected_connections(&view, &found, &mut others);
-        self.context.archiving.observe(&wanted, &view, &said, &others);
+        member_problem::explain_rejected_connections(&view, &findings, &mut others);
+        self.context.archiving.update_duty(&wanted, &view, &announcement, &others);
         self.routes.set_notes(&view.member.name, notes, others);
-        let has_good = self.context.parameters.get().proved.is_some();
+        let has_good_parameters = self.context.parameters.get().proved.is_some();
         self.reported_events.report_refused_parameters(
             &self.event_sender,
             cluster_uid,
-            said.parameters_refused.as_ref(),
-            has_good,
+            announcement.parameters_refused.as_ref(),
+            has_good_parameters,
         );
-        self.reported_events.report_findings(&self.event_sender, cluster_uid, found);
+        self.reported_events.report_findings(&self.event_sender, cluster_uid, findings);
         self.reported_events.log_changed_decision(&decision);
         self.routes.observe_leader(&view, &decision, now);
         let (mut swap, mut route, mut on_server) = (None, None, Vec::new());
@@ -241,7 +256,7 @@ impl Driver {
                 Action::Server(action) => on_server.push(action),
             }
         }
-        self.routes.start_next_call(&view, &said, route, &wanted, &self.member_pods.facts(), now);
+        self.routes.start_next_call(&view, &announcement, route, &wanted, &self.member_pods.facts(), now);
         if let Some(swap) = swap {
             self.start_swap(swap);
         }
@@ -250,11 +265,10 @@ impl Driver {
         self.record_upkeep.run_due(&self.context, &view, &decision, self.swap.is_some(), now);
         let busy = self.swap.is_some() || self.act_slot.running_act().is_some() || self.routes.is_busy();
         let finished = terminating && self.pod_termination.may_end(&view, busy, now);
-        Some(TurnOutcome { wake_at: decision.wake_at, finished })
+        Some(IterationOutcome { wake_at: decision.wake_at, finished })
     }
 
-    /// The state of PostgreSQL: the last probe's result, corrected by the running act and by what the supervisor says
-    /// of the processes.
+    /// Returns the last probe's result, corrected by the running act and by the supervisor's process state.
     fn corrected_postgres(&self) -> Postgres {
         if let Some(with) = self.act_slot.busy_with() {
             let progress = self.context.act_progress.text();
@@ -263,10 +277,10 @@ impl Driver {
         let gone = self.context.postmaster.current_state().pid().is_none();
         let stopping = matches!(
             self.act_slot.running_act(),
-            Some(Act::Protocol(ServerActionKind::Stop) | Act::Upkeep(Upkeep::Restart))
+            Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // The stop has not ended, so an action that is decided now could not start.
+            // The stop is still running, so an action that is decided now could not start.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
@@ -281,7 +295,7 @@ impl Driver {
         }
     }
 
-    /// Counts the exits of PostgreSQL. New parameters may be the cause of a crash loop, so the last good ones are restored.
+    /// Restores the last good parameters when PostgreSQL keeps exiting, because new ones may be the cause.
     fn watch_for_crash_loop(&mut self, is_ready: bool, now: Instant) {
         if is_ready || self.act_slot.busy_with().is_some() {
             self.crash_loop.forget_exits();
@@ -311,24 +325,23 @@ impl Driver {
     }
 
     fn start_actions(&mut self, actions: Vec<ServerAction>, now: Instant) {
-        let proof = |action: &ServerAction| match action {
+        let token_of = |action: &ServerAction| match action {
             ServerAction::Promote { fence, .. } | ServerAction::StartPrimary { fence, .. } => {
                 Some(fence.clone())
             }
             _ => None,
         };
-        let proofs: Vec<FenceToken> = actions.iter().filter_map(proof).collect();
+        let tokens: Vec<FenceToken> = actions.iter().filter_map(token_of).collect();
         let context = Arc::clone(&self.context);
         let run = move |actions| async move { act::run_actions(&context, actions).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
-            // An act that was not started has not used its token: keep it for the next turn.
-            for fence in proofs {
+            // The act did not start, so its fence token is unused. Keep the token for the next iteration.
+            for fence in tokens {
                 self.keep_token(fence);
             }
         }
     }
 
-    /// Starts the maintenance task that is due, if no act runs.
     fn start_upkeep(&mut self, view: &View, is_rewind_source: bool, now: Instant) {
         if self.act_slot.running_act().is_some() {
             return;
@@ -346,7 +359,7 @@ impl Driver {
         }
     }
 
-    /// Waits until something has changed or ended, for at most `pause`.
+    /// Waits for at most `pause` until an input changes or a background task ends.
     async fn wait_for_event(&mut self, pause: Duration) {
         let Self { context, act_slot, routes, swap, wakeups, .. } = self;
         tokio::select! {
@@ -393,7 +406,7 @@ impl Driver {
                     self.log.wrote(now.record());
                     self.memory.wrote(now.record());
                 }
-                self.context.record.accept_won(*read, asked_at);
+                self.context.record.store_read(*read, asked_at);
                 tracing::info!(epoch = %token.epoch(), timeline = %token.timeline(), "won the record");
                 self.keep_token(token);
             }
@@ -405,25 +418,26 @@ impl Driver {
     fn keep_token(&mut self, fence: FenceToken) {
         self.log.won(&fence);
         self.memory.won(fence);
-        // Without this a restarted agent does not know until when its lease holds, and has to restart PostgreSQL.
+        // Without the stored time, a restarted agent would not know when its lease expires and would have to
+        // restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
             && let Err(error) = self.context.postmaster.keep_lease(from)
         {
-            tracing::warn!(%error, "the supervisor could not store from when the lease counts");
+            tracing::warn!(%error, "the supervisor could not store the start time of the lease");
         }
     }
 }
 
-/// Whether the newest record that is known names this member; none if it names nobody.
+/// Whether the newest known record names this member as leader. `None` if no leader is known.
 fn leads(view: &View) -> Option<bool> {
     let record = match &view.record {
         RecordView::Known { record, .. } => Some(record.as_ref()),
         _ => view.promise.last_record.as_ref(),
     };
-    Some(record?.names(&view.member)).filter(|_| record.is_some_and(|record| record.leader.is_some()))
+    record.filter(|record| record.leader.is_some()).map(|record| record.names(&view.member))
 }
 
-struct TurnOutcome {
+struct IterationOutcome {
     wake_at: Option<Instant>,
     finished: bool,
 }

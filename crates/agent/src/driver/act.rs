@@ -1,8 +1,8 @@
-//! The acts: each carries out one action of the protocol on a real PostgreSQL.
+//! Acts: each module carries out one action of the protocol, or one maintenance task, on PostgreSQL.
 //!
-//! Every act checks its precondition again just before its irreversible step, and writes the promise before anything
-//! rests on it. It may be dropped at any await: what it had begun to change is then unknown in
-//! [`super::server_facts`], not assumed. An act that is repeated after a success changes nothing.
+//! Every act checks its precondition again just before its irreversible step, and makes the promise durable
+//! before anything depends on it. An act may be cancelled at any await, so it marks a value as unknown in
+//! [`super::server_facts`] before it starts to change that value. Repeating a successful act changes nothing.
 
 pub(super) mod checkpoint_before_stop;
 mod checks;
@@ -13,7 +13,7 @@ pub(super) mod databases;
 mod first_start;
 mod follow;
 mod fork_point;
-mod gate;
+pub(super) mod gate;
 mod init_sql;
 mod initialise;
 pub(super) mod passwords;
@@ -26,17 +26,17 @@ mod record_checks;
 mod rejecting_standby;
 mod restore;
 mod rewind;
-mod seal;
+pub(super) mod seal;
 mod standby_names;
 mod start;
-mod stop;
+pub(super) mod stop;
 mod upstream_after_rewind;
 
 use ha::ServerAction;
 
 use super::context::Context;
 
-/// Carries out these actions in order, up to the first that fails.
+/// Runs the actions in order and stops at the first failure.
 pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
     let _acting = context.begin_act();
     for action in actions {
@@ -65,24 +65,4 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::Provision => provision::provision(context).await,
         ServerAction::OpenGate => gate::open_to_clients(context).await,
     }
-}
-
-/// Finds the end of the log of a standby that streams from nobody.
-pub(crate) async fn find_end_of_log(context: &Context) -> anyhow::Result<()> {
-    seal::find_end(context).await.map(drop)
-}
-
-/// Opens the gate of a standby that the write route does not point to any more.
-pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
-    gate::open_to_readers(context).await
-}
-
-/// Closes the gate of the successor in a switchover.
-pub(crate) async fn close_to_succeed(context: &Context) -> anyhow::Result<()> {
-    gate::close_to_succeed(context).await
-}
-
-/// Stops PostgreSQL cleanly. The next decision starts it again in the role that the record says.
-pub(crate) async fn stop_for_restart(context: &Context) -> anyhow::Result<()> {
-    stop::stop_postgres(context, ha::StopMode::Fast).await
 }

@@ -1,7 +1,7 @@
-//! The progress of acts that take long, for people: in `/status`, in the readiness text, and in the log.
+//! Tracks the progress of long acts, such as a clone, for `/status`, the readiness message and the log.
 //!
-//! Code that waits for PostgreSQL's processes records their progress here, and detects stalls with the same samples
-//! (`Context::sample_server_work`).
+//! Code that waits for PostgreSQL's processes records their progress here, and uses the same samples to
+//! detect stalls (`Context::sample_server_work`).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use ha::Instant;
 use crate::clock;
 
 /// Interval between log lines. Shorter work is not logged.
-const LOGGED: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The progress of the present work, if there is any.
+/// The progress of the current work, if there is any.
 #[derive(Debug, Default)]
 pub(crate) struct ActProgress(Mutex<Option<NotedWork>>);
 
@@ -21,43 +21,42 @@ pub(crate) struct ActProgress(Mutex<Option<NotedWork>>);
 struct NotedWork {
     /// Such as `cloning`.
     what: &'static str,
-    /// Bytes; only grows.
+    /// Bytes done so far. Never decreases.
     done: u64,
     /// Total bytes, if known.
     total: Option<u64>,
     logged_at: Instant,
-    /// When the work last made progress.
-    moved_at: Instant,
+    advanced_at: Instant,
 }
 
 impl ActProgress {
-    /// Notes how many bytes are done, and of how many if that is known.
+    /// Records how many bytes are done, and the total if it is known.
     pub(crate) fn note(&self, what: &'static str, done: u64, total: Option<u64>) {
         let now = clock::now();
         let mut last = self.lock();
-        let (before, logged_at, moved_at) = match &*last {
-            Some(noted) if noted.what == what => (noted.done, noted.logged_at, noted.moved_at),
+        let (before, logged_at, advanced_at) = match &*last {
+            Some(noted) if noted.what == what => (noted.done, noted.logged_at, noted.advanced_at),
             _ => (0, now, now),
         };
-        let moved_at = if done > before { now } else { moved_at };
-        let due = now.since(logged_at) >= LOGGED;
+        let advanced_at = if done > before { now } else { advanced_at };
+        let due = now.since(logged_at) >= LOG_INTERVAL;
         let logged_at = if due { now } else { logged_at };
-        let noted = last.insert(NotedWork { what, done: done.max(before), total, logged_at, moved_at });
+        let noted = last.insert(NotedWork { what, done: done.max(before), total, logged_at, advanced_at });
         if due {
             tracing::info!(progress = noted.to_string(), "an act is in progress");
         }
     }
 
-    /// Notes that the work goes on, also when no more bytes are done.
-    pub(crate) fn note_movement(&self) {
+    /// Records that the work is still active, even if no more bytes are done.
+    pub(crate) fn note_activity(&self) {
         if let Some(noted) = &mut *self.lock() {
-            noted.moved_at = clock::now();
+            noted.advanced_at = clock::now();
         }
     }
 
     /// When the work last made progress.
-    pub(crate) fn moved_at(&self) -> Option<Instant> {
-        self.lock().as_ref().map(|noted| noted.moved_at)
+    pub(crate) fn advanced_at(&self) -> Option<Instant> {
+        self.lock().as_ref().map(|noted| noted.advanced_at)
     }
 
     /// Clears the progress after the work has ended or was abandoned.
@@ -78,7 +77,7 @@ impl ActProgress {
 impl std::fmt::Display for NotedWork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.what)?;
-        // An estimate can be exceeded.
+        // The total is an estimate and may be exceeded.
         let total = self.total.map(|total| total.max(self.done));
         let (unit, shift) = if total.unwrap_or(self.done) >> 30 > 0 { ("GiB", 30) } else { ("MiB", 20) };
         match total {
@@ -89,7 +88,7 @@ impl std::fmt::Display for NotedWork {
     }
 }
 
-/// Bytes in a larger unit, with one decimal below ten.
+/// Displays a number of bytes in units of 2 to the power of the second field, with one decimal below ten.
 struct InUnit(u64, u32);
 
 impl std::fmt::Display for InUnit {
@@ -104,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_how_far_it_is() {
+    fn progress_is_formatted_with_units_and_never_decreases() {
         let progress = ActProgress::default();
         assert_eq!(progress.text(), None);
         progress.note("cloning", 0, None);

@@ -1,5 +1,5 @@
-//! The state of archiving. The driver's turns set this member's duty and read the status; the tasks of
-//! [`super::archiving`] do the work.
+//! The shared state of WAL archiving and backups. The main loop sets this member's duty and reads the status.
+//! The tasks in [`super::archiving`] do the work.
 
 pub(super) mod destination;
 pub(super) mod duty;
@@ -18,24 +18,25 @@ use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::peers::Notes;
-use destination::{Destination, PROBLEM};
+use destination::{Destination, MAX_PROBLEM_CHARS};
 use duty::Duty;
 
-/// The gaps that no backup has closed, by the name of their repository.
+/// The gaps in the WAL archive that no later backup has closed yet, by repository name.
 pub(super) type Gaps = BTreeMap<String, ArchiveGap>;
 
 pub(crate) struct Archiving {
-    /// None in a pod that was made without `spec.backup`.
+    /// `None` in a pod that was created without `spec.backup`.
     pub(super) installation: Option<Installation>,
-    /// Configuration with secrets, and the socket. In memory, so that no copy of the volume has them.
+    /// Holds pgBackRest's configuration and the socket. It is on the memory volume, so that no copy of the
+    /// data volume contains the credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
-    /// Empty unless this member leads. Receivers are also woken when a repository has got a file.
+    /// Empty unless this member leads. Receivers are also notified whenever a repository has received a file.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
-    pub(super) backup_turn: tokio::sync::Mutex<()>,
+    pub(super) backup_lock: tokio::sync::Mutex<()>,
     /// Whether this agent process has tried to clone from a backup.
-    pub(super) has_cloned: AtomicBool,
+    pub(super) has_tried_backup_clone: AtomicBool,
     gaps: Mutex<Gaps>,
     /// The last status. It lists hundreds of backups, so it is copied only when it changes.
     status: Mutex<Arc<BackupStatus>>,
@@ -48,21 +49,22 @@ impl Archiving {
             directory: config.places.tls.join("pgbackrest"),
             duty: watch::Sender::default(),
             destinations: watch::Sender::default(),
-            backup_turn: tokio::sync::Mutex::default(),
-            has_cloned: AtomicBool::default(),
+            backup_lock: tokio::sync::Mutex::default(),
+            has_tried_backup_clone: AtomicBool::default(),
             gaps: Mutex::default(),
             status: Mutex::default(),
         }
     }
 
-    /// What PostgreSQL does with finished segments. The pod decides whether it archives, because another `archive_mode` needs a
-    /// restart, and each change of `spec.backup` makes new pods.
+    /// Returns PostgreSQL's archive settings. Whether it archives depends on the pod, not on the current
+    /// spec: changing `archive_mode` needs a restart, and each change of `spec.backup` replaces the pods
+    /// anyway.
     pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<Archive> {
         if self.installation.is_none() {
             return Ok(Archive::Off);
         }
         if bootstrap != Bootstrap::Member {
-            // A directory that is tried out stops soon, and must not wait for this.
+            // The first start of a new directory is short, and its stop must not wait for the archive.
             return Ok(Archive::Held);
         }
         let quoted = |path: &Path| {
@@ -76,7 +78,6 @@ impl Archiving {
         )))
     }
 
-    /// Whether the pod can archive.
     pub(super) fn is_installed(&self) -> bool {
         self.installation.is_some()
     }
@@ -85,8 +86,8 @@ impl Archiving {
         self.directory.join("agent")
     }
 
-    /// Adds what the leader tells its peers and writes into the status.
-    pub(super) fn note(&self, wanted: &MemberSettings, notes: &mut Notes) {
+    /// On the leader, adds the state of the archive to the notes for the peers and for the status.
+    pub(super) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut Notes) {
         let destinations = self.destinations.borrow().clone();
         if destinations.is_empty() {
             return;
@@ -95,10 +96,10 @@ impl Archiving {
         let mut locked: Vec<_> = destinations.iter().map(|destination| destination.state()).collect();
         for state in &mut locked {
             let problem = state.archive_problem.as_ref().or(state.backup_problem.as_ref());
-            state.status.problem = problem.map(|problem| problem.chars().take(PROBLEM).collect());
+            state.status.problem = problem.map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
             state.status.gap = gaps.get(&state.status.name).cloned();
         }
-        // Standbys keep a segment until every repository has it. `None`, an unknown end, is the least.
+        // Standbys keep a segment until every repository has it. An unknown end is `None`, which sorts first.
         notes.archived = locked.iter().map(|state| state.last_segment.clone()).min().flatten();
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
@@ -116,8 +117,8 @@ impl Archiving {
         destination.state().archived_until
     }
 
-    /// Takes in who leads and how far the archive reaches.
-    pub(super) fn observe(
+    /// Updates this member's duty from the current leader and the end of the archive.
+    pub(super) fn update_duty(
         &self,
         wanted: &MemberSettings,
         view: &View,
@@ -136,7 +137,7 @@ impl Archiving {
                 return;
             }
             _ => {
-                // Epochs have one leader each, so an older one is not heard here.
+                // Each epoch has one leader, so this ignores former leaders.
                 let leads = |name: &&MemberName| {
                     let peer = view.peers.get(*name);
                     peer.is_some_and(|peer| peer.announcement.leads == Some(said.record_epoch))

@@ -1,13 +1,14 @@
 //! Archives the write-ahead log and makes backups, while this member leads.
 //!
-//! Every member runs with `archive_mode = always` and keeps each finished segment until it is in the archive, because a standby
-//! may become the leader before the last one has archived everything (B3). Only the leader pushes, for as long as it leads this
-//! epoch. It tells the others how far the archive reaches, and only then do they let go of their copies.
+//! Every member runs with `archive_mode = always` and keeps each finished segment until it is in the archive,
+//! because a standby may take over before the old leader has archived everything (B3). Only the leader
+//! pushes. It tells the standbys how far the archive reaches, and only then do they release their copies.
 //!
-//! Must never keep a server from starting, stopping, being promoted or writing: only the stop of the last member waits for the
-//! archive, briefly, and what cannot be archived may take only a share of the volume (B5).
+//! Archiving must never prevent a start, a stop, a promotion or a write. Only the stop of the last member
+//! waits briefly for the archive, and unarchived WAL may take only a share of the volume (B5).
 //!
-//! Each repository has tasks of its own, so that one that is unreachable holds back no WAL from the others.
+//! Each repository has its own tasks, so that an unreachable repository does not hold back WAL from the
+//! others.
 
 mod backups;
 mod final_push;
@@ -34,7 +35,7 @@ pub(super) use final_push::FinalPush;
 pub(super) use gaps::is_abandoned;
 pub(super) use repository::open;
 
-/// Answers PostgreSQL, and makes backups, for as long as the runtime lives.
+/// Spawns the archiving and backup tasks, if the pod has pgBackRest.
 pub(super) fn start(context: &Arc<Context>) {
     if context.archiving.is_installed() {
         tokio::spawn(requests::serve(Arc::clone(context)));
@@ -43,8 +44,8 @@ pub(super) fn start(context: &Arc<Context>) {
     }
 }
 
-/// Runs the tasks of all repositories while this member leads. They start anew in each term and when the repositories
-/// change, because nothing that they knew of the archive holds then.
+/// Runs the tasks of all repositories while this member leads. The tasks restart in each term and when the
+/// repositories change, because their knowledge of the archive is outdated then.
 async fn supervise_destinations(context: Arc<Context>) {
     gaps::load(&context).await;
     tokio::spawn(gaps::keep_stored(Arc::clone(&context)));
@@ -75,7 +76,7 @@ async fn supervise_destinations(context: Arc<Context>) {
     }
 }
 
-/// The retention is left out, so that a change of it interrupts no backup.
+/// Returns the repositories without their retention, so that changing the retention interrupts no backup.
 fn written_repositories(config: &ClusterConfig) -> Vec<Repository> {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.as_ref());
     let written = backup.into_iter().flat_map(api::Backup::written);

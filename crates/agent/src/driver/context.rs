@@ -1,4 +1,4 @@
-//! What the main loop, the probe and all acts share: identity, paths, and the state of this member.
+//! The state that the main loop, the probe and all acts share: this member's identity, paths and clients.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::settings::PostgresSettings;
 use api::{MemberSettings, SuperuserLogin};
-use ha::{Bootstrap, Incarnation, Instant, MemberId, Names, Upstream};
+use ha::{Bootstrap, Incarnation, Instant, MemberId, Names, Record, Upstream};
 use kubernetes::Calls;
 use postgres::Layout;
 use postgres::binaries::{Binaries, BinariesError, Major, SUPPORTED};
-use postgres::command::controldata;
+use postgres::command::controldata::{self, ControlData};
 use postgres::process_work::ProcessWork;
 use postgres::session::ConnectError;
 use postgres::settings::{GateState, Hba, Protocol, Settings};
@@ -30,7 +31,7 @@ use crate::driver::hba_secret;
 use crate::driver::init_attempt::FailedAttempt;
 use crate::driver::managed_databases::ManagedDatabases;
 use crate::driver::measured_volume::MeasuredVolume;
-use crate::driver::parameters::{Parameters, parse_user_parameters};
+use crate::driver::parameters::{Parameters, ValidationExtent, parse_user_parameters};
 use crate::driver::promise::PromiseStore;
 use crate::driver::record::RecordClient;
 use crate::driver::route_drain::RouteDrain;
@@ -41,8 +42,7 @@ use crate::http::Findings;
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
 
-/// Bound of a read of the control file.
-const CONTROL: Duration = Duration::from_secs(10);
+const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Context {
     /// The agent's command line.
@@ -50,51 +50,43 @@ pub(crate) struct Context {
     /// Paths on the volume.
     pub(crate) layout: Layout,
     pub(crate) promise: PromiseStore,
-    /// What the agent knows of the running PostgreSQL and no query shows.
     pub(crate) server_facts: SharedServerFacts,
     pub(crate) record: RecordClient,
-    /// Settings, certificates, passwords.
     pub(crate) cluster_config: ClusterConfigWatch,
-    /// Postgres's processes.
     pub(crate) postmaster: Postmaster,
-    /// The other members.
+    /// The connections to the peers.
     pub(crate) channel: Channel,
-    /// Requests a probe at once.
+    /// Notify this to probe PostgreSQL at once.
     pub(crate) probe_now: Notify,
-    /// The user's part of the configuration.
+    /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The Secrets that PostgreSQL's passwords were last compared with, and in which run of it.
+    /// The run of PostgreSQL and the Secrets for which the passwords were last compared.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
-    /// Roles and databases that resources ask for.
     pub(crate) databases: ManagedDatabases,
-    /// Archive and backups.
     pub(crate) archiving: Archiving,
     /// For calls to the API server.
     pub(crate) calls: Calls,
-    /// After a rewind: the leader that the next start streams from. The directory is not consistent without its WAL.
+    /// The leader that the next start after a rewind streams from. The directory is not consistent without
+    /// its WAL.
     pub(crate) upstream_after_rewind: Mutex<Option<Upstream>>,
-    /// The last attempt to make the first data directory, if it failed.
+    /// The last attempt to create the first data directory, if it failed.
     pub(crate) failed_attempt: FailedAttempt,
-    /// PostgreSQL's programs, once found.
     pub(crate) known_binaries: Mutex<Option<Binaries>>,
-    /// The size of a log segment, once read: the same in every copy of one database.
+    /// The WAL segment size, once read. It is the same in every copy of a database.
     pub(crate) known_segment_size: OnceLock<SegmentSize>,
     pub(crate) volume: MeasuredVolume,
-    /// Whether the write route may still point here.
     pub(crate) route_drain: RouteDrain,
-    /// What a user should know, as of the last inspection.
+    /// Warnings for the user, as of the last inspection.
     pub(crate) findings: watch::Sender<Findings>,
     pub(crate) acts: ActCounters,
-    /// The progress of an act that takes long.
     pub(crate) act_progress: ActProgress,
-    /// The state of a stopped server, as last read.
     pub(crate) stopped_server_cache: StoppedServerCache,
-    /// The first checkpoint of a timeline, once it was begun.
+    /// The task that writes the first checkpoint of a timeline.
     pub(crate) first_checkpoint: Mutex<Option<JoinHandle<()>>>,
     pub(crate) session_pool: SessionPool,
 }
 
-/// Counts acts, so that a probe knows whether one may have changed the server meanwhile.
+/// Counts started and ended acts, so that a probe knows whether an act may have changed the server meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct ActCounters {
     began: AtomicU64,
@@ -115,7 +107,7 @@ impl Drop for ActGuard<'_> {
 }
 
 impl Context {
-    /// The session that the acts share, or a new one.
+    /// Returns the session that the acts share, or a new one.
     pub(crate) async fn session(&self) -> Result<PooledSession<'_>, ConnectError> {
         self.session_pool.session(&self.layout, self.postmaster.current_state().pid()).await
     }
@@ -125,8 +117,8 @@ impl Context {
         matches!(self.session().await, Err(ConnectError::Starting(_)))
     }
 
-    /// Samples the processes of PostgreSQL that recover and write checkpoints, for a wait that ends when they have
-    /// done nothing for `patience`.
+    /// Returns a sampler of PostgreSQL's recovery and checkpoint processes for `run_unless_stalled`. The wait
+    /// fails when these processes have done nothing for `patience`.
     pub(crate) fn sample_server_work(
         &self,
         what: &'static str,
@@ -135,8 +127,9 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// The same for the processes that `of` finds, given the postmaster. The first sample is empty: most waits are
-    /// over before the second one, and clients wait for them.
+    /// Like [`Self::sample_server_work`], for the processes that `of` finds from the postmaster's PID. The
+    /// first sample is left empty to save time, because most waits end before the second one and clients may
+    /// be waiting.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -154,31 +147,29 @@ impl Context {
                 let before = *before.get_or_insert(work.bytes);
                 self.act_progress.note(what, work.bytes.saturating_sub(before), None);
                 if run_time.replace(work.run_time) != Some(work.run_time) {
-                    self.act_progress.note_movement();
+                    self.act_progress.note_activity();
                 }
             }
             Sample { position: work.map(|work| work.run_time), patience }
         }
     }
 
-    /// Whether this run of Postgres was compared with these Secrets.
+    /// Whether the passwords have been compared with these Secrets in this run of PostgreSQL.
     pub(crate) fn is_compared_with(&self, run: u64, secrets: &PasswordSecrets) -> bool {
         let compared = self.compared_secrets.lock().unwrap_or_else(PoisonError::into_inner);
         compared.as_ref().is_some_and(|(of, with)| *of == run && with == secrets)
     }
 
-    /// To be held while an act runs.
+    /// Hold the guard for as long as the act runs.
     pub(crate) fn begin_act(&self) -> ActGuard<'_> {
         self.acts.began.fetch_add(1, Ordering::AcqRel);
         ActGuard(self)
     }
 
-    /// Whether an act runs.
     pub(crate) fn is_acting(&self) -> bool {
         self.acts.began.load(Ordering::Acquire) != self.acts.ended.load(Ordering::Acquire)
     }
 
-    /// How many acts have ended.
     pub(crate) fn acts_ended(&self) -> u64 {
         self.acts.ended.load(Ordering::Acquire)
     }
@@ -188,22 +179,21 @@ impl Context {
         Instant(self.acts.ended_at.load(Ordering::Acquire))
     }
 
-    /// This member.
     pub(crate) fn member(&self) -> MemberId {
         MemberId { name: self.config.member(), incarnation: self.promise.get().incarnation }
     }
 
-    /// The last usable settings.
     pub(crate) fn settings(&self) -> anyhow::Result<Arc<MemberSettings>> {
         self.cluster_config.get().settings.context("no settings have been read yet")
     }
 
-    /// The programs for the data directory, or for the wanted major when there is none.
+    /// Returns the binaries for the data directory, or for the major version in the spec if there is no data
+    /// yet.
     pub(crate) fn binaries(&self) -> anyhow::Result<Binaries> {
         let mut known = self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = self.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
         let has_data = self.layout.has_data();
-        // Before there is data, another version may be asked for.
+        // The spec's version may still change while there is no data.
         let chosen = has_data || self.config.pg_bin.is_some();
         let fits = |known: &&Binaries| chosen || wanted.is_none_or(|wanted| wanted == known.major());
         if let Some(binaries) = known.as_ref().filter(fits) {
@@ -215,25 +205,44 @@ impl Context {
         } else {
             let data = self.layout.data();
             Binaries::discover(has_data.then_some(data.as_path()), wanted)
-                .map_err(|error| unfit_image(error, has_data))?
+                .map_err(|error| explain_unsuitable_image(error, has_data))?
         };
         Ok(known.insert(found).clone())
     }
 
-    /// The size of a log segment, read from the control file when first asked for.
+    pub(crate) async fn read_control_file(&self, binaries: &Binaries) -> anyhow::Result<ControlData> {
+        Ok(controldata::read(binaries, &self.layout.data(), CONTROL_FILE_TIMEOUT).await?)
+    }
+
+    /// Lets PostgreSQL validate the user's settings. Returns whether they were accepted.
+    pub(crate) async fn check_parameters(
+        &self,
+        wanted: &PostgresSettings,
+        binaries: &Binaries,
+        extent: ValidationExtent,
+    ) -> anyhow::Result<bool> {
+        self.parameters.check_and_accept(wanted, &self.cluster_config, binaries, &self.layout, extent).await
+    }
+
+    /// Returns the record as last read, or else the copy in the promise.
+    pub(crate) fn last_known_record(&self) -> Option<Record> {
+        self.record.get().record().cloned().or_else(|| self.promise.get().last_record)
+    }
+
+    /// Returns the WAL segment size. The first call reads it from the control file.
     pub(crate) async fn segment_size(&self) -> anyhow::Result<SegmentSize> {
         if let Some(segment) = self.known_segment_size.get() {
             return Ok(*segment);
         }
-        let control = controldata::read(&self.binaries()?, &self.layout.data(), CONTROL).await?;
+        let control = self.read_control_file(&self.binaries()?).await?;
         if self.promise.get().bootstrap == Bootstrap::Unrecorded {
-            // The next attempt to make this directory may ask for another size.
+            // Do not cache the size, because the next attempt to create the directory may use another one.
             return Ok(control.segment);
         }
         Ok(*self.known_segment_size.get_or_init(|| control.segment))
     }
 
-    /// How to connect to an upstream: its address, and the certificate to show.
+    /// Returns the connection parameters for an upstream, including the client certificate.
     pub(crate) fn upstream(&self, upstream: &Upstream) -> anyhow::Result<postgres::conninfo::Upstream> {
         let address: IpAddr = upstream
             .address
@@ -248,7 +257,7 @@ impl Context {
         })
     }
 
-    /// How much WAL is kept unless the user says otherwise; none before both sizes are known.
+    /// Returns the default WAL limits. `None` until the volume size and the segment size are known.
     pub(crate) fn retention(&self) -> Option<postgres::settings::WalRetention> {
         let volume = self.volume.sizes()?;
         let asked_for = self.settings().ok().and_then(|settings| settings.storage_bytes);
@@ -256,23 +265,22 @@ impl Context {
         Some(postgres::settings::WalRetention::of_volume(size, volume.room, *self.known_segment_size.get()?))
     }
 
-    /// The members that `pg_hba.conf` admits for replication: all that the record or a peer names.
+    /// Returns the members that `pg_hba.conf` admits for replication: this member, the prepared members, the
+    /// peers, and all members in the record.
     pub(crate) fn replicating_members(&self) -> BTreeSet<Incarnation> {
         let mut members = self.server_facts.get().prepared;
         members.insert(self.promise.get().incarnation);
         members.extend(self.channel.heard().values().map(|peer| peer.announcement.member.incarnation));
-        let state = self.record.get();
-        let record = state.record().cloned().or_else(|| self.promise.get().last_record);
-        if let Some(record) = record {
+        if let Some(record) = self.last_known_record() {
             members.extend(record.leader.iter().map(|leader| leader.incarnation));
             members.extend(record.electorates.iter().flat_map(|e| e.members.iter().map(|m| m.incarnation)));
         }
         members
     }
 
-    /// The configuration of this member in this role.
+    /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
-    /// Unknown names are written as the placeholder, which nobody can satisfy, and never as empty: that would release
+    /// Unknown names are written as a placeholder that no standby matches. An empty value would release
     /// waiting commits (P5).
     pub(crate) fn configuration(
         &self,
@@ -313,8 +321,8 @@ impl Context {
     }
 }
 
-/// What is wrong with the image, and what to correct.
-fn unfit_image(error: BinariesError, has_data: bool) -> anyhow::Error {
+/// Explains why the image has no suitable PostgreSQL, and what to correct.
+fn explain_unsuitable_image(error: BinariesError, has_data: bool) -> anyhow::Error {
     let BinariesError::NotFound { wanted: Some(wanted), found, .. } = &error else { return error.into() };
     let Some(newest) = found.iter().filter(|found| SUPPORTED.contains(found)).max() else {
         let what =
@@ -341,20 +349,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_does_not_fit_is_told_with_what_to_correct() {
-        let told = |found: &[u16], has_data| {
+    fn an_unsuitable_image_is_reported_with_the_remedy() {
+        let message = |found: &[u16], has_data| {
             let found = found.iter().copied().map(Major).collect();
             let error = BinariesError::NotFound { wanted: Some(Major(17)), found, places: Vec::new() };
-            unfit_image(error, has_data).to_string()
+            explain_unsuitable_image(error, has_data).to_string()
         };
-        let other = told(&[18], false);
+        let other = message(&[18], false);
         assert!(other.starts_with("the image has PostgreSQL 18, but spec.version is 17"), "{other}");
         assert!(other.contains("set version: 18"), "{other}");
-        assert!(told(&[18], true).contains("the data is of PostgreSQL 17: correct spec.image"));
+        assert!(message(&[18], true).contains("the data is of PostgreSQL 17: correct spec.image"));
         assert_eq!(
-            told(&[], false),
+            message(&[], false),
             "the image has no PostgreSQL server: correct spec.image, 15 to 19 are supported"
         );
-        assert!(told(&[14], false).starts_with("the image has PostgreSQL 14: correct spec.image"));
+        assert!(message(&[14], false).starts_with("the image has PostgreSQL 14: correct spec.image"));
     }
 }

@@ -1,7 +1,8 @@
-//! Notices a PostgreSQL that keeps exiting before its member is ready.
+//! Detects a PostgreSQL that keeps exiting before its member is ready.
 //!
-//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The act that
-//! started it has succeeded by then, so only this count keeps the member from being reported as recovering for ever.
+//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The act
+//! that started it has succeeded by then, so without this count the member would be reported as recovering
+//! forever.
 
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use ha::Instant;
 use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
-/// This many exits count as a crash loop.
-const REPORTED_AFTER: u32 = 3;
-/// The report ends this long after the last exit, because the cause may be corrected and a long replay under way.
+const CRASH_LOOP_EXITS: u32 = 3;
+/// The report ends this long after the last exit, because the cause may have been fixed and a long replay may
+/// be running.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
@@ -30,8 +31,8 @@ impl CrashLoop {
         self.exits = 0;
     }
 
-    /// Call this on every turn. `errors` returns what the last postmaster has logged. Returns the cause once, when the
-    /// count reaches [`REPORTED_AFTER`].
+    /// Call this in every iteration of the main loop. `errors` returns what the last postmaster has logged.
+    /// Returns the cause once, when the count reaches [`CRASH_LOOP_EXITS`].
     pub(crate) fn observe(
         &mut self,
         state: PostmasterState,
@@ -51,13 +52,13 @@ impl CrashLoop {
         self.error = format!(
             "it keeps exiting ({why}); correct the cause that the pod's log shows, or see docs/failover.md#replace-a-member"
         );
-        (self.exits == REPORTED_AFTER).then_some(why)
+        (self.exits == CRASH_LOOP_EXITS).then_some(why)
     }
 
-    /// Returns the name and the error that the member reports as failing, while the crash loop lasts.
+    /// Returns the name and the error for the member's problem report, while the crash loop lasts.
     pub(crate) fn failure(&self, now: Instant) -> Option<(&'static str, &str)> {
         let is_recent = now.since(self.exited_at) < FORGOTTEN_AFTER;
-        (self.exits >= REPORTED_AFTER && is_recent).then_some(("PostgreSQL", &self.error))
+        (self.exits >= CRASH_LOOP_EXITS && is_recent).then_some(("PostgreSQL", &self.error))
     }
 }
 

@@ -1,10 +1,9 @@
-//! The decision log: the input and output of every `decide`, one JSON object a line, for `cargo xtask sim --replay`.
+//! Writes the input and output of every `decide` call as JSON lines, for `cargo xtask sim --replay`.
 //!
-//! Off unless `MATRIARCH_DECISION_LOG` names a file: five decisions a second with their views are tens of megabytes
-//! an hour. It must never slow a decision or fill a volume, so a thread of its own writes the lines, and the log ends
-//! with a warning when that thread falls behind or the file has reached its bound. What the file holds until then can
-//! be replayed. It holds no secret, since a view has none. Proved by `a_log_replays_to_the_same_decisions` and by the
-//! end-to-end scenario `replay`.
+//! The log is off unless `MATRIARCH_DECISION_LOG` names a file, because it grows by tens of megabytes an
+//! hour. It must never slow a decision or fill a volume. A separate thread therefore writes the lines, and
+//! the log ends with a warning when that thread falls behind or the file reaches its size limit. The lines
+//! written until then can be replayed. The log contains no secrets, because a view has none.
 
 use std::fs::OpenOptions;
 use std::io::{BufWriter, Write};
@@ -15,25 +14,22 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use ha::decision_log::Line;
 use ha::{Decision, FenceToken, Instant, Record, View};
 
-/// Lines that may wait to be written.
-const WAITING: usize = 1024;
-/// Bytes after which a log ends.
+const MAX_QUEUED_LINES: usize = 1024;
 const MAX_BYTES: usize = 256 << 20;
 
-/// Where decisions are written, if anywhere.
 #[derive(Debug, Default)]
 pub(crate) struct DecisionLog {
     lines: Option<SyncSender<String>>,
 }
 
 impl DecisionLog {
-    /// Begins a new log in this file; writes nothing when there is none, or when it cannot be made.
+    /// Starts a new log in `file`. The log stays off if `file` is `None` or cannot be created.
     pub(crate) fn begin(file: Option<&Path>, lease_from: Option<Instant>) -> Self {
         let Some(file) = file else { return Self::default() };
         let opened = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(file);
         let started = opened.and_then(|opened| {
-            let (lines, waiting) = sync_channel(WAITING);
-            let writer = move || write(BufWriter::new(opened), &waiting);
+            let (lines, waiting) = sync_channel(MAX_QUEUED_LINES);
+            let writer = move || write_lines(BufWriter::new(opened), &waiting);
             std::thread::Builder::new().name("decision-log".to_owned()).spawn(writer)?;
             Ok(lines)
         });
@@ -41,7 +37,7 @@ impl DecisionLog {
             Ok(lines) => {
                 tracing::info!(file = %file.display(), "decisions are logged");
                 let mut log = Self { lines: Some(lines) };
-                log.line(&Line::Started { lease_from });
+                log.append(&Line::Started { lease_from });
                 log
             }
             Err(error) => {
@@ -51,22 +47,21 @@ impl DecisionLog {
         }
     }
 
-    /// Logs that a token was put into the memory.
+    /// Logs that a fence token was stored in [`ha::Memory`].
     pub(crate) fn won(&mut self, fence: &FenceToken) {
-        self.line(&Line::Won { fence });
+        self.append(&Line::Won { fence });
     }
 
-    /// Logs that the record of a win was put into the memory.
+    /// Logs that the record of a won swap was stored in [`ha::Memory`].
     pub(crate) fn wrote(&mut self, record: &Record) {
-        self.line(&Line::Wrote { record });
+        self.append(&Line::Wrote { record });
     }
 
-    /// Logs a decision with its view.
     pub(crate) fn decided(&mut self, now: Instant, view: &View, decision: &Decision) {
-        self.line(&Line::Decided { now, view, decision });
+        self.append(&Line::Decided { now, view, decision });
     }
 
-    fn line(&mut self, line: &Line<'_>) {
+    fn append(&mut self, line: &Line<'_>) {
         let Some(lines) = &self.lines else { return };
         let sent = match serde_json::to_string(line) {
             Ok(text) => lines.try_send(text).map_err(|error| match error {
@@ -83,8 +78,8 @@ impl DecisionLog {
     }
 }
 
-/// Writes lines until the log ends, the disk fails, or the file has reached its bound.
-fn write(mut file: impl Write, waiting: &Receiver<String>) {
+/// Writes lines until the log ends, a write fails, or the file reaches its size limit.
+fn write_lines(mut file: impl Write, waiting: &Receiver<String>) {
     let mut written = 0;
     while let Ok(line) = waiting.recv() {
         written += line.len() + 1;
@@ -101,8 +96,8 @@ mod tests {
     use ha::{Memory, RecordView, decide};
     use std::time::Duration;
 
-    use super::super::fixtures;
     use super::*;
+    use crate::driver::fixtures;
 
     #[test]
     fn a_log_replays_to_the_same_decisions() {

@@ -1,7 +1,7 @@
-//! Events on the PostgresCluster, for people who run `kubectl describe`.
+//! Sends Kubernetes Events on the PostgresCluster.
 //!
-//! The agent sends an Event when an act has changed something, or when a user has to correct something. The main loop
-//! never waits for that.
+//! The agent sends an Event when an act has changed something, or when a user has to correct something. The
+//! main loop never waits for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +13,18 @@ use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::Calls;
 use kubernetes::events::{EventRecorder, Severity};
 
-use super::act_slot::Act;
+use super::act_slot::SlotAct;
 use super::server_upkeep::Upkeep;
 use crate::config::Config;
 
-/// The name under which agents report.
-const CONTROLLER: &str = "matriarch-agent";
+const REPORTING_CONTROLLER: &str = "matriarch-agent";
 
-/// Events are sent this much later, so that they do not delay clients that reconnect after a failover.
-const DELAY: Duration = Duration::from_millis(500);
+/// Events are delayed so that they do not compete with clients that reconnect after a failover.
+const SEND_DELAY: Duration = Duration::from_millis(500);
 
-/// Maximum length of an Event's note, in characters.
-const MAX_NOTE: usize = 1000;
+const MAX_NOTE_CHARS: usize = 1000;
 
-/// Sends each Event from a task of its own.
+/// Sends each Event from its own task.
 #[derive(Clone)]
 pub(crate) struct EventSender {
     events: Arc<EventRecorder>,
@@ -34,16 +32,15 @@ pub(crate) struct EventSender {
 }
 
 impl EventSender {
-    /// Events name this pod as their reporter.
     pub(crate) fn new(config: &Config, calls: Calls) -> Self {
-        let events = Arc::new(EventRecorder::new(calls, CONTROLLER, &config.pod_name));
+        let events = Arc::new(EventRecorder::new(calls, REPORTING_CONTROLLER, &config.pod_name));
         Self { events, config: config.clone() }
     }
 
     /// Reports an act that has succeeded, if users should know of it.
-    pub(crate) fn send_act_succeeded(&self, act: Act, cluster_uid: &str) {
+    pub(crate) fn send_act_succeeded(&self, act: SlotAct, cluster_uid: &str) {
         let (reason, note) = match act {
-            Act::Protocol(kind) => match kind {
+            SlotAct::Protocol(kind) => match kind {
                 ServerActionKind::Initialise => ("Initialised", "created the first data directory"),
                 ServerActionKind::Promote => ("Promoted", "was promoted to primary"),
                 ServerActionKind::StartPrimary => ("Started", "started as primary"),
@@ -62,14 +59,17 @@ impl EventSender {
                 | ServerActionKind::Provision
                 | ServerActionKind::OpenGate => return,
             },
-            Act::Upkeep(Upkeep::Restart) => ("Restarted", "restarted PostgreSQL for parameters that need it"),
-            Act::Upkeep(_) => return,
+            SlotAct::Upkeep(Upkeep::Restart) => {
+                ("Restarted", "restarted PostgreSQL for parameters that need it")
+            }
+            SlotAct::Upkeep(_) => return,
         };
         let note = format!("{} {note}", self.config.pod_name);
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// Reports that PostgreSQL refuses the newest parameters. `has_good`: it has run with other parameters before.
+    /// Reports that PostgreSQL refuses the newest parameters. `has_good` means that it has run with other
+    /// parameters before.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };
@@ -77,9 +77,8 @@ impl EventSender {
         self.send(cluster_uid, Severity::Warning, "ParametersRefused", "configure", note);
     }
 
-    /// Warns of something that a user should know or correct.
     pub(crate) fn send_warning(&self, cluster_uid: &str, reason: &'static str, what: &str) {
-        let note: String = format!("{}: {what}", self.config.pod_name).chars().take(MAX_NOTE).collect();
+        let note: String = format!("{}: {what}", self.config.pod_name).chars().take(MAX_NOTE_CHARS).collect();
         self.send(cluster_uid, Severity::Warning, reason, "inspect", note);
     }
 
@@ -93,7 +92,7 @@ impl EventSender {
         let on: PartialObjectMeta<PostgresCluster> = metadata.into_request_partial();
         let events = Arc::clone(&self.events);
         tokio::spawn(async move {
-            tokio::time::sleep(DELAY).await;
+            tokio::time::sleep(SEND_DELAY).await;
             events.publish(&on, severity, reason, action, &note).await;
         });
     }

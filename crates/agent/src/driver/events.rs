@@ -1,4 +1,4 @@
-//! Which Events to send and which decisions to log: each one only when it is new or has changed.
+//! Sends Events and logs decisions only when they are new or have changed.
 
 use ha::{Decision, Reason};
 
@@ -58,11 +58,11 @@ impl ReportedEvents {
     /// Logs a decision if its actions or reasons have changed. Changed numbers within a reason do not count.
     pub(super) fn log_changed_decision(&mut self, decision: &Decision) {
         let actions: Vec<_> = decision.actions.iter().map(ha::Action::name).collect();
-        let told = self
+        let is_unchanged = self
             .decided
             .as_ref()
             .is_some_and(|(last, because)| *last == actions && Reason::are_alike(because, &decision.because));
-        if !told {
+        if !is_unchanged {
             let because = serde_json::to_string(&decision.because).unwrap_or_default();
             if decision.because.iter().any(|why| matches!(why, Reason::ManyElectorates { .. })) {
                 tracing::warn!(?actions, because, "decided, but older electorates accumulate in the record");

@@ -1,4 +1,5 @@
-//! Updates the findings: what a user should know of this member.
+//! Updates the findings: warnings for the user about this member, such as lowered durability or a full
+//! volume.
 
 use postgres::Layout;
 use postgres::diverged_wal::{self, KeptContents};
@@ -6,23 +7,23 @@ use postgres::diverged_wal::{self, KeptContents};
 use super::context::Context;
 use crate::http::{DivergedWal, Findings};
 
-/// Changes some findings and keeps the others.
+/// Applies `change` to the findings, and logs them if they have changed.
 pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findings)) {
     context.findings.send_if_modified(|findings| {
         let before = findings.clone();
         change(findings);
-        let news = *findings != before;
-        if news {
+        let changed = *findings != before;
+        if changed {
             tracing::warn!(
                 lowered_durability = ?findings.lowered_durability,
                 foreign_settings = ?findings.foreign_settings,
                 passwords_differ = findings.passwords_differ,
                 diverged_wal = ?findings.diverged_wal,
                 volume = findings.volume,
-                "what a user should know has changed"
+                "the warnings about this member have changed"
             );
         }
-        news
+        changed
     });
 }
 
@@ -33,23 +34,16 @@ pub(crate) async fn update_diverged_wal(context: &Context) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The diverged WAL that is kept aside on the volume.
+/// Lists the diverged WAL that rewinds and clones have saved on the volume.
 pub(crate) async fn list_diverged_wal(layout: &Layout) -> anyhow::Result<Vec<DivergedWal>> {
-    let kept = diverged_wal::list_kept(layout).await?;
-    Ok(kept
-        .into_iter()
-        .map(|kept| {
-            let (fork, complete) = match &kept.contents {
-                KeptContents::Log(manifest) => (manifest.fork, Some(manifest.is_complete())),
-                KeptContents::Replaced => (None, Some(true)),
-                KeptContents::Unknown { .. } => (None, None),
-            };
-            DivergedWal {
-                path: kept.path.display().to_string(),
-                bytes: kept.bytes,
-                fork: fork.map(|fork| fork.to_string()),
-                complete,
-            }
-        })
-        .collect())
+    let describe = |kept: diverged_wal::KeptDirectory| {
+        let (fork, complete) = match &kept.contents {
+            KeptContents::Log(manifest) => (manifest.fork, Some(manifest.is_complete())),
+            KeptContents::Replaced => (None, Some(true)),
+            KeptContents::Unknown { .. } => (None, None),
+        };
+        let (path, fork) = (kept.path.display().to_string(), fork.map(|fork| fork.to_string()));
+        DivergedWal { path, bytes: kept.bytes, fork, complete }
+    };
+    Ok(diverged_wal::list_kept(layout).await?.into_iter().map(describe).collect())
 }

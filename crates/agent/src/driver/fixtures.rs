@@ -1,7 +1,9 @@
-//! A cluster of three for unit tests: `pg-0` is this member, `pg-1` and `pg-2` are the others.
+//! Fixtures for unit tests, in a cluster of three: `pg-0` is this member, and `pg-1` and `pg-2` are its
+//! peers.
 
 use std::collections::BTreeMap;
 
+use api::MemberSettings;
 use ha::announcement::Condition;
 use ha::promise::Bootstrap;
 use ha::record::LeaderId;
@@ -10,6 +12,24 @@ use ha::{
     Phase, Postgres, Primary, Promise, Record, RecordView, Route, Settings, Standby, Timeline, Upstream,
     Version, View,
 };
+
+pub(crate) fn millis(millis: u64) -> Instant {
+    Instant(millis * 1_000_000)
+}
+
+pub(crate) fn seconds(seconds: u64) -> Instant {
+    millis(seconds * 1000)
+}
+
+/// Minimal settings. `more` is appended to the JSON object, so it starts with a comma unless it is empty.
+pub(crate) fn settings(more: &str) -> MemberSettings {
+    let text = format!(
+        r#"{{"format": 1, "generation": 1, "version": 17,
+            "cluster": {{"name": "pg", "namespace": "default", "uid": "u", "identity": "i"}},
+            "services": {{"write": "w", "read": "r", "readMaxLagBytes": 0}} {more}}}"#
+    );
+    MemberSettings::from_json(&text).unwrap()
+}
 
 pub(crate) fn id(n: u64) -> MemberId {
     MemberId { name: MemberName(format!("pg-{n}")), incarnation: Incarnation(n) }
@@ -44,7 +64,7 @@ pub(crate) fn known(record: Record) -> RecordView {
     }
 }
 
-/// What `pg-0` sees.
+/// The view of `pg-0`.
 pub(crate) fn view(record: Record, postgres: Postgres) -> View {
     View {
         member: id(0),

@@ -1,8 +1,8 @@
-//! Values in `spec.postgres.hba` that are in a Secret: `ldapbindpasswd=$(bind-password)`.
+//! Resolves references to a Secret in `spec.postgres.hba`, such as `ldapbindpasswd=$(bind-password)`.
 //!
-//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login. So each such option goes into a file on the
-//! pod's memory volume, and the line only names that file. This module also validates the Secret. Must never put a
-//! value on the data volume or into a message, nor replace a value with an unusable one.
+//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login. So each such option goes into a
+//! file on the pod's memory volume, and the line only names that file. A value must never reach the data
+//! volume or a message, and an unusable value never replaces a good one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,23 +16,23 @@ use postgres::settings::{HbaLine, HbaLineError, Reference};
 /// The spec field that the condition names when a line is refused.
 pub(super) const FIELD: &str = "spec.postgres.hba";
 /// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and logs a longer one.
-const LONGEST_VALUE: usize = 4096;
+const MAX_VALUE_BYTES: usize = 4096;
 
-/// The Secret as it was last read. Never printed.
+/// The Secret as it was last read. `Debug` omits the values.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct HbaSecret {
+pub(crate) struct HbaSecretContents {
     pub(super) name: String,
-    /// None when there is no such Secret.
+    /// `None` if the Secret does not exist.
     pub(super) data: Option<Arc<BTreeMap<String, ByteString>>>,
 }
 
-impl std::fmt::Debug for HbaSecret {
+impl std::fmt::Debug for HbaSecretContents {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("HbaSecret").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl HbaSecret {
+impl HbaSecretContents {
     /// The value of a key that an option needs, or an error that says how to fix the Secret.
     fn value(&self, key: &str, option: &Reference) -> Result<&str, String> {
         let name = &self.name;
@@ -42,10 +42,10 @@ impl HbaSecret {
             ));
         };
         let Some(value) = data.get(key) else {
-            let there: Vec<&str> = data.keys().map(String::as_str).collect();
+            let keys: Vec<&str> = data.keys().map(String::as_str).collect();
             return Err(format!(
                 "the Secret {name} has no key {key}, which {option} needs; it has: {}",
-                there.join(", ")
+                keys.join(", ")
             ));
         };
         let wrong = |what: &str| Err(format!("correct the Secret {name}, key {key}: {what}"));
@@ -55,41 +55,42 @@ impl HbaSecret {
             Ok(text) if text.contains(['\n', '\r', '\0']) => {
                 wrong("it has a line break, which echo adds at the end and printf does not")
             }
-            Ok(text) if text.len() > LONGEST_VALUE => wrong("it has more than 4096 bytes"),
+            Ok(text) if text.len() > MAX_VALUE_BYTES => wrong("it has more than 4096 bytes"),
             Ok(text) => Ok(text),
         }
     }
 }
 
-/// The file of an option. Each Secret has its own directory, so that the active lines keep their values when the spec
-/// names another Secret.
+/// The file of an option. Each Secret has its own directory, so that the active lines keep their values when
+/// the spec names another Secret.
 fn option_path(directory: &Path, secret: &str, option: &Reference) -> PathBuf {
     directory.join(secret).join(option.to_string())
 }
 
-/// The user's lines as PostgreSQL reads them. `directory` has the values.
+/// Returns the user's lines with each secret option replaced by a reference to its file in `directory`.
 pub(super) fn lines_with_options(
-    wishes: &PostgresSettings,
+    user_settings: &PostgresSettings,
     directory: &Path,
 ) -> Result<Vec<HbaLine>, HbaLineError> {
     let line = |line: &String| {
         let line = HbaLine::new(line)?;
-        let Some(secret) = &wishes.hba_secret else { return Ok(line) };
+        let Some(secret) = &user_settings.hba_secret else { return Ok(line) };
         line.with_options_from(|option| {
             Some(option_path(directory, secret, option)).filter(|path| path.exists())
         })
     };
-    wishes.hba.iter().map(line).collect()
+    user_settings.hba.iter().map(line).collect()
 }
 
-/// Writes the options that these settings take from the Secret. Returns, by line, the values that are unusable.
+/// Writes the options that these settings take from the Secret. Returns a message for each option whose value
+/// is unusable.
 pub(super) fn write_options(
-    wishes: &PostgresSettings,
-    secret: &HbaSecret,
+    user_settings: &PostgresSettings,
+    secret: &HbaSecretContents,
     directory: &Path,
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
-    for (index, line) in wishes.hba.iter().enumerate() {
+    for (index, line) in user_settings.hba.iter().enumerate() {
         // `parse_user_parameters` reports errors in the line itself.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
@@ -125,12 +126,12 @@ pub(super) fn remove_other_options(secret: Option<&str>, directory: &Path) -> an
 mod tests {
     use super::*;
 
-    fn secret(data: &[(&str, &str)]) -> HbaSecret {
+    fn secret(data: &[(&str, &str)]) -> HbaSecretContents {
         let data = data.iter().map(|(key, value)| ((*key).to_owned(), ByteString((*value).into()))).collect();
-        HbaSecret { name: "pg-ldap".to_owned(), data: Some(Arc::new(data)) }
+        HbaSecretContents { name: "pg-ldap".to_owned(), data: Some(Arc::new(data)) }
     }
 
-    fn wishes(options: &str) -> PostgresSettings {
+    fn user_settings(options: &str) -> PostgresSettings {
         let hba = vec![
             "hostssl all app all scram-sha-256".to_owned(),
             format!("hostssl all all all ldap ldapserver=a {options}"),
@@ -139,22 +140,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_the_secret_is_told_with_what_to_do() {
+    fn problems_with_the_secret_are_reported_with_the_remedy() {
         let directory = tempfile::tempdir().unwrap();
-        let problem = |secret: &HbaSecret| {
-            let problems = write_options(&wishes("ldapbindpasswd=$(pw)"), secret, directory.path()).unwrap();
+        let problem = |secret: &HbaSecretContents| {
+            let problems =
+                write_options(&user_settings("ldapbindpasswd=$(pw)"), secret, directory.path()).unwrap();
             assert_eq!(problems.len(), 1, "{problems:?}");
             problems.concat()
         };
         assert_eq!(
-            problem(&HbaSecret { data: None, ..secret(&[]) }),
+            problem(&HbaSecretContents { data: None, ..secret(&[]) }),
             "spec.postgres.hba[1]: there is no Secret pg-ldap, which spec.postgres.hbaSecret names: create it with the key pw"
         );
         assert_eq!(
             problem(&secret(&[("a", "x"), ("b", "y")])),
             "spec.postgres.hba[1]: the Secret pg-ldap has no key pw, which ldapbindpasswd=$(pw) needs; it has: a, b"
         );
-        let long = "x".repeat(LONGEST_VALUE + 1);
+        let long = "x".repeat(MAX_VALUE_BYTES + 1);
         for (value, what) in [("secret\n", "a line break"), ("", "is empty"), (long.as_str(), "4096 bytes")] {
             let problem = problem(&secret(&[("pw", value)]));
             assert!(
@@ -163,25 +165,24 @@ mod tests {
             );
             assert!(!problem.contains("secret\n"), "{problem}");
         }
-        let lines = lines_with_options(&wishes("ldapbindpasswd=$(pw)"), directory.path()).unwrap();
-        assert_eq!(
-            lines[1].as_str(),
-            "hostssl all all all reject",
-            "nobody is judged by a later line instead"
-        );
+        let lines = lines_with_options(&user_settings("ldapbindpasswd=$(pw)"), directory.path()).unwrap();
+        assert_eq!(lines[1].as_str(), "hostssl all all all reject", "no later line may match instead");
     }
 
     #[test]
     fn the_last_good_value_stays_and_only_its_file_has_it() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
-        let wishes = wishes("ldapbindpasswd=$(pw)");
-        assert_eq!(write_options(&wishes, &secret(&[("pw", "a \"b\"")]), directory.path()).unwrap(), [""; 0]);
-        assert_eq!(write_options(&wishes, &secret(&[]), directory.path()).unwrap().len(), 1);
+        let user_settings = user_settings("ldapbindpasswd=$(pw)");
+        assert_eq!(
+            write_options(&user_settings, &secret(&[("pw", "a \"b\"")]), directory.path()).unwrap(),
+            [""; 0]
+        );
+        assert_eq!(write_options(&user_settings, &secret(&[]), directory.path()).unwrap().len(), 1);
         let file = directory.path().join("pg-ldap/ldapbindpasswd=$(pw)");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), r#"ldapbindpasswd="a ""b""""#);
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        let lines = lines_with_options(&wishes, directory.path()).unwrap();
+        let lines = lines_with_options(&user_settings, directory.path()).unwrap();
         let expected = format!("hostssl all all all ldap ldapserver=a @\"{}\"", file.display());
         assert_eq!(lines[1].as_str(), expected);
         remove_other_options(Some("pg-ldap"), directory.path()).unwrap();

@@ -1,4 +1,4 @@
-//! An attempt to create the first data directory of a cluster, and the last one that has failed.
+//! Remembers the last failed attempt to create a cluster's first data directory, to delay an identical retry.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -7,56 +7,55 @@ use api::MemberSettings;
 use ha::Instant;
 use postgres::script::Script;
 
-use super::hba_secret::HbaSecret;
+use super::hba_secret::HbaSecretContents;
 
-/// How long to wait before repeating an identical attempt. A retry can succeed, because the cause may lie outside the
-/// spec, such as a full disk.
-const REPEATED_AFTER: Duration = Duration::from_secs(30);
+/// How long to wait before repeating an identical attempt. A retry can succeed because the cause may lie
+/// outside the spec, such as a full disk.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// What an attempt depends on.
+/// The inputs of an attempt.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct InitAttempt {
     pub(crate) settings: Arc<MemberSettings>,
     pub(crate) sql: Vec<InitSql>,
-    /// The Secret with values of the user's lines of `pg_hba.conf`.
-    pub(crate) hba_secret: Option<HbaSecret>,
+    pub(crate) hba_secret: Option<HbaSecretContents>,
 }
 
 /// A file of `spec.bootstrap.init.sql`, as it was read for this attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InitSql {
-    /// The object and key that it was read from, for people.
+    /// Names the object and key in messages.
     pub(crate) source: String,
     pub(crate) script: Script,
 }
 
-impl Attempt {
+impl InitAttempt {
     /// Whether these settings give the same attempt, ignoring the contents of their ConfigMaps and Secrets.
     pub(crate) fn is_for(&self, wanted: &MemberSettings) -> bool {
-        let with = &self.settings;
-        let source = (&with.backup, &with.restore) == (&wanted.backup, &wanted.restore);
+        let previous = &self.settings;
+        let source = (&previous.backup, &previous.restore) == (&wanted.backup, &wanted.restore);
         source
-            && with.init == wanted.init
-            && with.postgres == wanted.postgres
-            && with.version == wanted.version
+            && previous.init == wanted.init
+            && previous.postgres == wanted.postgres
+            && previous.version == wanted.version
     }
 }
 
-/// The last attempt that has failed: when, what it was, and why.
+/// The time, the inputs and the error of the last failed attempt.
 #[derive(Debug, Default)]
-pub(crate) struct FailedAttempt(Mutex<Option<(Instant, Attempt, String)>>);
+pub(crate) struct FailedAttempt(Mutex<Option<(Instant, InitAttempt, String)>>);
 
 impl FailedAttempt {
-    /// The error of an identical attempt that failed recently.
-    pub(crate) fn recent_error(&self, wanted: &Attempt, now: Instant) -> Option<String> {
+    /// Returns the error of an identical attempt that failed recently.
+    pub(crate) fn recent_error(&self, wanted: &InitAttempt, now: Instant) -> Option<String> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (at, with, why) = last.as_ref()?;
-        let same = with.is_for(&wanted.settings)
-            && (&with.sql, &with.hba_secret) == (&wanted.sql, &wanted.hba_secret);
-        (same && now.since(*at) < REPEATED_AFTER).then(|| why.clone())
+        let (at, previous, why) = last.as_ref()?;
+        let same = previous.is_for(&wanted.settings)
+            && (&previous.sql, &previous.hba_secret) == (&wanted.sql, &wanted.hba_secret);
+        (same && now.since(*at) < RETRY_DELAY).then(|| why.clone())
     }
 
-    pub(crate) fn note(&self, attempt: Attempt, error: &anyhow::Error, now: Instant) {
+    pub(crate) fn note(&self, attempt: InitAttempt, error: &anyhow::Error, now: Instant) {
         let failed = (now, attempt, format!("{error:#}"));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failed);
     }
@@ -72,25 +71,23 @@ mod tests {
     use postgres::script::Contents;
 
     use super::*;
+    use crate::driver::fixtures;
 
-    fn attempt(more: &str) -> Attempt {
-        let text = format!(
-            r#"{{"format": 1, "generation": 1, "version": 17,
-                "cluster": {{"name": "pg", "namespace": "default", "uid": "u", "identity": "i"}},
-                "services": {{"write": "w", "read": "r", "readMaxLagBytes": 0}} {more}}}"#
-        );
-        let settings = Arc::new(MemberSettings::from_json(&text).unwrap());
-        Attempt { settings, sql: Vec::new(), hba_secret: None }
+    fn attempt(more: &str) -> InitAttempt {
+        InitAttempt { settings: Arc::new(fixtures::settings(more)), sql: Vec::new(), hba_secret: None }
     }
 
     #[test]
-    fn an_attempt_that_failed_is_repeated_when_it_is_another_or_after_a_while() {
+    fn a_failed_attempt_is_retried_after_a_change_or_a_delay() {
         let (failed, now) = (FailedAttempt::default(), Instant(1_000_000_000));
         assert_eq!(failed.recent_error(&attempt(""), now), None);
         failed.note(attempt(""), &anyhow::anyhow!("no such locale").context("initdb"), now);
         let soon = now.after(Duration::from_secs(29));
         assert_eq!(failed.recent_error(&attempt(""), soon).as_deref(), Some("initdb: no such locale"));
-        assert!(failed.recent_error(&attempt(r#", "paused": true"#), soon).is_some(), "no matter for initdb");
+        assert!(
+            failed.recent_error(&attempt(r#", "paused": true"#), soon).is_some(),
+            "irrelevant for initdb"
+        );
         for corrected in
             [r#", "init": {"locale": "C"}"#, r#", "postgres": {"sharedPreloadLibraries": ["x"]}"#]
         {
@@ -100,14 +97,15 @@ mod tests {
             source: "a test".to_owned(),
             script: Script::parse("SELECT 1", Contents::Public).unwrap(),
         }];
-        assert_eq!(failed.recent_error(&Attempt { sql, ..attempt("") }, soon), None, "an edited ConfigMap");
-        let hba_secret = Some(HbaSecret { name: "pg-ldap".to_owned(), data: None });
         assert_eq!(
-            failed.recent_error(&Attempt { hba_secret, ..attempt("") }, soon),
+            failed.recent_error(&InitAttempt { sql, ..attempt("") }, soon),
             None,
-            "an edited Secret"
+            "an edited ConfigMap"
         );
-        assert_eq!(failed.recent_error(&attempt(""), now.after(REPEATED_AFTER)), None);
+        let hba_secret = Some(HbaSecretContents { name: "pg-ldap".to_owned(), data: None });
+        let edited = InitAttempt { hba_secret, ..attempt("") };
+        assert_eq!(failed.recent_error(&edited, soon), None, "an edited Secret");
+        assert_eq!(failed.recent_error(&attempt(""), now.after(RETRY_DELAY)), None);
         failed.forget();
         assert_eq!(failed.recent_error(&attempt(""), soon), None);
     }

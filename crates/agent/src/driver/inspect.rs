@@ -1,61 +1,62 @@
-//! Inspects the server for what a user should know: settings that somebody has changed, durability that somebody has
-//! lowered (P15), passwords that differ from the Secrets, and diverged WAL that is kept aside (§4 step 10).
+//! Inspects the server for problems that the user should know about: changed settings, lowered durability
+//! (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
 //!
-//! A superuser's `ALTER SYSTEM` rewrites the file that the protocol rests on (allowed up to PostgreSQL 16). If the
-//! file differs from what it should say, it is written and loaded again, and then the values in force are compared.
-//! Messages must never contain a value: some are secrets.
+//! Up to PostgreSQL 16, a superuser's `ALTER SYSTEM` can rewrite `postgresql.auto.conf`, which holds the
+//! protocol's settings. If that file was changed, it is rewritten and reloaded, and then the values in effect
+//! are compared. Messages must never quote the file's values, because some are secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ha::{Announcement, Condition, Gate, Names};
+use ha::{Announcement, Condition, Names};
 use postgres::Session;
 use postgres::parameters::{in_use, lowered_synchronous_commit};
+use postgres::promote::in_recovery;
 use postgres::reload::reload;
-use postgres::settings::{GateState, render_names};
+use postgres::settings::render_names;
 use postgres::subtransactions::find_overflowed;
 
 use super::act::configure::parameter_floors;
-use super::act::passwords::differences;
+use super::act::passwords::describe_password_differences;
 use super::context::Context;
 use super::findings::{list_diverged_wal, update_findings};
 
-const BOUND: Duration = Duration::from_secs(5);
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without these settings, acknowledged commits are not durable.
-const ESSENTIAL: [(&str, &str); 4] =
+const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
 
 /// Inspects the server, corrects what can be corrected, and stores the rest as findings.
 pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     let session = context.session().await?;
-    let recovers: bool = session.value("ask whether it recovers", "SELECT pg_is_in_recovery()", &[]).await?;
+    let is_standby = in_recovery(&session).await?;
     let mut foreign_settings = Vec::new();
-    // After a restart of the agent, the upstream of a standby is unknown: there is nothing to compare with.
-    let known = if recovers { facts.upstream.is_some() } else { facts.names != Names::Unknown };
+    // After a restart of the agent, the upstream or the names are unknown, so the expected file is unknown,
+    // too.
+    let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
     if known {
-        let access = if facts.gate == Gate::Open { GateState::Open } else { GateState::Closed };
-        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, access)?;
+        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
         let path = context.layout.data().join("postgresql.auto.conf");
-        let there = tokio::fs::read_to_string(&path).await.context("reading postgresql.auto.conf")?;
-        let changed = changed_parameters(&there, &settings.protocol.render()?);
+        let actual = tokio::fs::read_to_string(&path).await.context("reading postgresql.auto.conf")?;
+        let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
-            if !recovers && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // Mark the names as unknown, so that the leader sets and verifies them again: if somebody had emptied
-                // them, commits wait for standbys only after every process has reloaded (7a).
+            if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
+                // Mark the names as unknown, so that the leader sets and verifies them again. If they had
+                // been emptied, commits wait for standbys only after every process has reloaded (rule 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;
-            reload(&context.layout, &session, BOUND).await?;
+            reload(&context.layout, &session, SQL_TIMEOUT).await?;
             foreign_settings.push(format!("somebody had changed {}: corrected", changed.join(", ")));
         }
         let shown = render_names(&settings.protocol.names)?;
         let mut expected: BTreeMap<&str, String> =
-            ESSENTIAL.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
+            ESSENTIAL_SETTINGS.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         expected.insert("synchronous_standby_names", shown);
         // A new session shows the values that the postmaster has.
-        let fresh = Session::open(&context.layout, BOUND).await?;
+        let fresh = Session::open(&context.layout, SQL_TIMEOUT).await?;
         let keys: Vec<&str> = expected.keys().copied().collect();
         let found = in_use(&fresh, &keys).await?;
         // If an act has changed the server meanwhile, the values may differ for a moment.
@@ -63,20 +64,22 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
             foreign_settings.extend(differing_values(&expected, &found));
         }
     }
-    if !facts.floors.is_empty() && parameter_floors(context, recovers).await? != facts.floors {
-        // The primary's parameters were lowered: this standby gets the new values, too, and uses them after its next
-        // restart (P19).
+    if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
+        // The primary's parameters were lowered. Reconfigure this standby, which uses the lower values after
+        // its next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
-    let lowered_durability = if recovers {
+    let lowered_durability = if is_standby {
         Vec::new()
     } else {
         let lowered = lowered_synchronous_commit(&session).await?;
         lowered.iter().map(ToString::to_string).collect()
     };
-    let passwords_differ = if recovers { None } else { differences(context, &session).await? };
-    let silent = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
-    let many_savepoints = if silent && !recovers { find_overflowed(&session).await? } else { Vec::new() };
+    let passwords_differ =
+        if is_standby { None } else { describe_password_differences(context, &session).await? };
+    let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
+    let many_savepoints =
+        if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };
     let diverged_wal = list_diverged_wal(&context.layout).await?;
     update_findings(context, |findings| {
         findings.lowered_durability = lowered_durability;
@@ -88,32 +91,32 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this member announces a standby that rejects connections (P29).
-pub(crate) fn rejects_connections(said: &Announcement) -> bool {
-    said.condition == Condition::Starting && said.timeline.is_some()
+/// Whether the announcement comes from a standby that rejects connections (P29).
+pub(crate) fn rejects_connections(announced: &Announcement) -> bool {
+    announced.condition == Condition::Starting && announced.timeline.is_some()
 }
 
-/// The parameters whose lines differ from the rendered ones.
-fn changed_parameters(there: &str, rendered: &str) -> Vec<String> {
+/// Returns the names of the parameters whose lines differ between the file and the rendered text.
+fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {
     fn lines(text: &str) -> BTreeSet<&str> {
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
     }
-    let (there, rendered) = (lines(there), lines(rendered));
-    let keys: BTreeSet<&str> = there
+    let (actual, rendered) = (lines(actual), lines(rendered));
+    let keys: BTreeSet<&str> = actual
         .symmetric_difference(&rendered)
         .map(|line| line.split(['=', ' ']).next().unwrap_or_default())
         .collect();
     keys.into_iter().map(str::to_owned).collect()
 }
 
-/// Describes each parameter whose value in the running server differs from the expected one. It skips parameters
-/// that are missing in `found`, because their values are unknown.
+/// Describes each parameter whose value in the running server differs from the expected one. It skips
+/// parameters that are missing in `found`, because their values are unknown.
 fn differing_values(expected: &BTreeMap<&str, String>, found: &BTreeMap<String, String>) -> Vec<String> {
     expected
         .iter()
         .filter_map(|(key, wanted)| {
             let found = found.get(*key)?;
-            (found != wanted).then(|| format!("{key} is {found:?} in force, not {wanted:?}"))
+            (found != wanted).then(|| format!("{key} is {found:?} in the running server, not {wanted:?}"))
         })
         .collect()
 }
@@ -129,7 +132,7 @@ mod tests {
         assert_eq!(changed_parameters(OURS, OURS), Vec::<String>::new());
         let rewritten =
             "# Do not edit this file manually!\nfsync = 'on'\nprimary_conninfo = 'host=a password=x'\n";
-        assert_eq!(changed_parameters(rewritten, OURS), Vec::<String>::new(), "comments are nothing");
+        assert_eq!(changed_parameters(rewritten, OURS), Vec::<String>::new(), "comments are ignored");
         let altered = OURS.replace("fsync = 'on'", "fsync = 'off'") + "work_mem = '1GB'\n";
         assert_eq!(changed_parameters(&altered, OURS), ["fsync", "work_mem"]);
         let reset = OURS.lines().filter(|line| !line.starts_with("primary")).collect::<Vec<_>>().join("\n");

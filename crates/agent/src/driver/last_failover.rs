@@ -1,11 +1,11 @@
-//! The last failover or switchover, as the new leader saw it: `status.lastFailover`.
+//! Measures the last failover or switchover on the new leader, for `status.lastFailover`.
 //!
 //! A failover begins with the former leader's last sign of life, its report that PostgreSQL has ended, or the
 //! announcement of a switchover. It ends when the new leader's gate opens.
 //!
-//! In quorum mode nothing is lost. In asynchronous mode and after a forced promotion, the former leader may have written
-//! WAL beyond the point where the new timeline forks. The loss is measured from that point to the highest position that
-//! the former leader reports, before the failover or after its return.
+//! In quorum mode nothing is lost. In asynchronous mode and after a forced promotion, the former leader may
+//! have written WAL beyond the point where the new timeline forks. The loss is measured from that point to
+//! the highest position that the former leader reports, before the failover or after its return.
 //!
 //! The agent leaves out values that it did not observe, because users would take a guess for a measurement.
 
@@ -18,14 +18,13 @@ use ha::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// Observes changes of the leader.
 #[derive(Debug, Default)]
 pub(crate) struct FailoverObserver {
     former: Option<FormerLeader>,
     seen: Option<ObservedFailover>,
 }
 
-/// The peer that the record names as leader.
+/// The peer that the record names as leader, tracked in case this member succeeds it.
 #[derive(Debug)]
 struct FormerLeader {
     member: MemberId,
@@ -63,13 +62,13 @@ struct ObservedFailover {
 }
 
 impl FailoverObserver {
-    /// The failover that made this member the leader, if this agent has seen it.
+    /// Returns the failover that made this member the leader, if this agent has observed it.
     pub(crate) fn last(&self) -> Option<&LastFailover> {
         self.seen.as_ref().map(|seen| &seen.reported)
     }
 
-    /// Updates the observation from `view`. The main loop calls this at every turn, so that it sees when a failover
-    /// begins and ends. Durations use `now`; the wall-clock time `at` is only shown in the status.
+    /// Call this in every iteration of the main loop, so that the start and the end of a failover are seen.
+    /// Durations use `now`. The wall-clock time `at` is only shown in the status.
     pub(crate) fn observe(&mut self, view: &View, decision: &Decision, now: Instant, at: Time) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let Some(leader) = &record.leader else { return };
@@ -124,7 +123,7 @@ impl FailoverObserver {
         }
     }
 
-    /// Raises the loss when the former leader is back and reports a longer log than before.
+    /// Raises the loss when the former leader is back and reports more WAL than before.
     fn update_lost_bytes(&mut self, view: &View) {
         let Some(ObservedFailover { reported, from, fork: Some((timeline, fork)) }) = &mut self.seen else {
             return;
@@ -195,7 +194,7 @@ fn describe_failover(
     ObservedFailover { reported, from: former.member, fork }
 }
 
-/// The forced promotion that the present timeline began with, if it did.
+/// Returns the forced promotion that began the current timeline, if there was one.
 fn forced_promotion(record: &Record) -> Option<&DataLoss> {
     record.data_loss.as_ref().filter(|loss| {
         record.history.iter().any(|term| term.epoch == loss.epoch && term.timeline == record.timeline)

@@ -1,7 +1,7 @@
-//! Finds out whether a member is unready only because it has much to replay, rewind or clone.
+//! Detects a member that is unready only because it has a lot to replay, rewind or clone.
 //!
-//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database needs longer
-//! with any pod template, so the member reports that it makes progress, and the operator waits.
+//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database needs
+//! longer with any pod template, so the member reports that it makes progress, and the operator waits.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use ha::{Instant, Lsn, Postgres};
 
 /// Shorter recoveries are not reported, because each report is a write to the API server.
 const REPORTED_AFTER: Duration = Duration::from_secs(60);
-/// The report lasts this long after the last progress. That covers the pauses between acts, and the time until the
-/// kubelet has seen that the member is ready.
-const LINGERS: Duration = Duration::from_secs(60);
+/// The report lasts this long after the last progress. That covers the pauses between acts, and the time
+/// until the kubelet has seen that the member is ready.
+const REPORT_LASTS: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct LongRecovery {
@@ -21,15 +21,16 @@ pub(crate) struct LongRecovery {
 }
 
 impl LongRecovery {
-    /// Returns whether the member reports `recovering`. `is_underway`: it is not ready, and no act fails repeatedly.
+    /// Returns whether the member reports `recovering`. `is_underway` means that the member is not ready and
+    /// no act keeps failing.
     pub(crate) fn observe(&mut self, postgres: &Postgres, is_underway: bool, now: Instant) -> bool {
         let advances = match postgres {
-            // A clone, a rewind and a start fail when they stall.
+            // A clone, a rewind and a start fail when they stall, so they count as progress while they run.
             Postgres::Busy { .. } | Postgres::Starting => true,
             // The standby waits for a transaction on the leader to end (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
-                // Without a session, only the control file shows how far replay has come, as `received`.
+                // Without a session, `received` holds the replay position from the control file.
                 let replayed = standby.replayed.or(standby.received);
                 std::mem::replace(&mut self.replayed, replayed) < replayed
             }
@@ -41,20 +42,20 @@ impl LongRecovery {
         if advances && self.since.is_some_and(|since| now.since(since) >= REPORTED_AFTER) {
             self.advanced_at = Some(now);
         }
-        self.advanced_at.is_some_and(|at| now.since(at) < LINGERS)
+        self.advanced_at.is_some_and(|at| now.since(at) < REPORT_LASTS)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixtures;
     use super::*;
+    use crate::driver::fixtures;
 
     #[test]
     fn a_member_recovers_for_as_long_as_it_advances() {
         let mut recovery = LongRecovery::default();
-        let mut at = |seconds: u64, postgres: &Postgres, is_underway| {
-            recovery.observe(postgres, is_underway, Instant(seconds * 1_000_000_000))
+        let mut at = |second, postgres: &Postgres, is_underway| {
+            recovery.observe(postgres, is_underway, fixtures::seconds(second))
         };
         let replayed = |lsn| {
             let Postgres::Standby(standby) = fixtures::standby(None) else { unreachable!() };
@@ -63,7 +64,7 @@ mod tests {
         let cloning = Postgres::Busy { with: "clone".to_owned() };
         assert!(!at(0, &cloning, true) && at(60, &cloning, true) && at(30_000, &cloning, true));
         assert!(at(30_100, &replayed(1), true) && at(30_200, &replayed(2), true));
-        assert!(!at(30_300, &replayed(2), true), "its replay stands still");
+        assert!(!at(30_300, &replayed(2), true), "replay has stalled");
         assert!(at(30_400, &replayed(3), true) && at(30_401, &replayed(4), false), "the kubelet lags");
         assert!(!at(30_500, &cloning, false), "the clone fails again and again");
     }

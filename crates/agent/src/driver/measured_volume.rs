@@ -1,4 +1,4 @@
-//! The size and free space of the member's volume, as last measured.
+//! Holds the last measured size and free space of the member's volume.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -15,14 +15,14 @@ pub(crate) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Keeps the known values where little has changed, because each new limit makes PostgreSQL reload its settings.
+    /// Keeps each known value that has changed by at most 10%, because each new limit makes PostgreSQL
+    /// reload.
     fn without_small_changes(self, known: Self) -> Self {
         let steady = |now: u64, known: u64| if now.abs_diff(known) > known / 10 { now } else { known };
         Self { size: steady(self.size, known.size), room: steady(self.room, known.room) }
     }
 }
 
-/// The volume as it was measured last.
 #[derive(Debug, Default)]
 pub(crate) struct MeasuredVolume(Mutex<Option<(VolumeSpace, VolumeSizes)>>);
 
@@ -34,12 +34,11 @@ impl MeasuredVolume {
         volume
     }
 
-    /// The sizes, without small changes; none before the volume could be measured.
+    /// Returns the sizes, ignoring small changes. `None` until a measurement has succeeded.
     pub(crate) fn sizes(&self) -> Option<VolumeSizes> {
         self.get().map(|(_, volume)| volume)
     }
 
-    /// Size and free space as last measured.
     pub(crate) fn space(&self) -> Option<VolumeSpace> {
         self.get().map(|(space, _)| space)
     }
@@ -48,7 +47,7 @@ impl MeasuredVolume {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Measures again; after an error the last values stay.
+    /// Measures the volume. After an error, the last values stay.
     pub(crate) fn measure(&self, layout: &Layout) {
         let measured = || Ok::<_, DurableError>((VolumeSpace::of(layout.volume())?, wal_bytes(layout)?));
         match measured() {

@@ -1,7 +1,7 @@
-//! The other members' pods: watched one by one by name (K17), for addresses, UIDs and labels.
+//! Watches the members' pods by name, for their addresses, UIDs and labels (K17).
 //!
-//! The peer channel connects to the addresses that are found here, never by DNS (K5). Must never offer the address of
-//! a pod that has ended, nor forget one while the API server is away.
+//! The peer channel connects to these addresses and never uses DNS (K5). The address of a pod that has ended
+//! is never passed on, and known addresses are kept while the API server is unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +12,9 @@ use kubernetes::watch::{Lookup, Watch};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use super::object_changes::ObjectChanges;
 use crate::peers::Channel;
 
-/// The running watches.
 pub(crate) struct MemberPods {
     client: kube::Client,
     namespace: String,
@@ -24,23 +24,21 @@ pub(crate) struct MemberPods {
 }
 
 impl MemberPods {
-    /// Starts without any watches.
     pub(crate) fn new(client: kube::Client, namespace: &str, channel: Channel) -> Self {
         let facts = watch::Sender::new(BTreeMap::new());
         Self { client, namespace: namespace.to_owned(), channel, watched: BTreeMap::new(), facts }
     }
 
-    /// What is known of each pod, by name.
+    /// Returns the known pods by name.
     pub(crate) fn facts(&self) -> BTreeMap<String, PodFacts> {
         self.facts.borrow().clone()
     }
 
-    /// Reports changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, PodFacts>> {
         self.facts.subscribe()
     }
 
-    /// Watches exactly these pods from now on.
+    /// Starts and stops watches, so that exactly these pods are watched.
     pub(crate) fn watch_exactly(&mut self, pods: &BTreeSet<String>) {
         let before = self.watched.len();
         self.watched.retain(|name, task| {
@@ -69,7 +67,6 @@ impl MemberPods {
         }
     }
 
-    /// Gives the peer channel the present addresses.
     pub(crate) fn update_peer_addresses(&self) {
         let peers = self
             .facts
@@ -83,9 +80,8 @@ impl MemberPods {
 }
 
 async fn follow_pod(watch: Watch<Pod>, name: String, facts: watch::Sender<BTreeMap<String, PodFacts>>) {
-    let mut seen = watch.subscribe();
-    loop {
-        let lookup = seen.borrow_and_update().lookup(&name);
+    let mut changes = ObjectChanges::new(watch, &name);
+    while let Some(lookup) = changes.next().await {
         match lookup {
             Lookup::Known(pod) => {
                 if let Some(pod) = PodFacts::of(&pod) {
@@ -98,9 +94,6 @@ async fn follow_pod(watch: Watch<Pod>, name: String, facts: watch::Sender<BTreeM
                 facts.send_if_modified(|facts| facts.remove(&name).is_some());
             }
             Lookup::Unknown => {}
-        }
-        if seen.changed().await.is_err() {
-            return;
         }
     }
 }

@@ -1,9 +1,9 @@
-//! One sentence for people that says why this member does not serve. It becomes part of a condition of the
+//! Builds the sentence that explains why this member does not serve. It becomes part of a condition of the
 //! PostgresCluster.
 //!
-//! It joins the reason of the readiness probe (K7), the protocol's reasons, and the error of an act that fails.
-//! Whatever ends within seconds is left out. The sentence stays as it was while only numbers in it change, because
-//! each change is a write to the API server (K19).
+//! The sentence joins the reason of the readiness probe (K7), the protocol's reasons, and the error of a
+//! failing act. Problems that end within seconds are left out. The sentence is not updated if only its
+//! numbers change, because each update is a write to the API server (K19).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use crate::peers::Notes;
 
 /// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
-/// Maximum length in the resource's schema, in characters.
-const MAX_LENGTH: usize = 1000;
+/// The limit in the resource's schema.
+const MAX_CHARS: usize = 1000;
 
-/// What one turn of the main loop shows of this member.
+/// The state of this member in one iteration of the main loop.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Symptoms<'a> {
     pub(crate) readiness: &'a Readiness,
     pub(crate) decision: &'a Decision,
-    /// An act that fails, and its error.
+    /// The name and the error of an act that keeps failing.
     pub(crate) failing: Option<(&'a str, &'a str)>,
     /// The warning that the volume is nearly full.
     pub(crate) volume: Option<&'a str>,
@@ -38,7 +38,7 @@ pub(crate) struct LastingProblem {
 }
 
 impl LastingProblem {
-    /// Takes the symptoms of this turn. Returns the problem once it has lasted for a while.
+    /// Returns the problem once it has lasted for [`REPORTED_AFTER`].
     pub(crate) fn observe(&mut self, seen: Symptoms<'_>, now: Instant) -> Option<String> {
         let text = describe(seen);
         let Some(text) = text.filter(|_| seen.failing.is_some() || !is_initialising(seen.decision)) else {
@@ -56,7 +56,8 @@ impl LastingProblem {
     }
 }
 
-/// Adds what only the leader sees: the transactions that keep standbys from accepting connections (P29).
+/// Adds to the peers' problems what only the leader can see: the transactions that keep standbys from
+/// accepting connections (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,
@@ -83,7 +84,8 @@ fn describe(seen: Symptoms<'_>) -> Option<String> {
         if failing.is_none() {
             parts.push(why.clone());
         }
-        // Leave out the reasons for waiting while an act keeps failing, because they change with each attempt.
+        // Leave out the reasons for waiting while an act keeps failing, because they change with each
+        // attempt.
         let reasons = decision.because.iter().filter(|reason| failing.is_none() || !waits(reason));
         parts.extend(reasons.filter_map(explain_reason));
     }
@@ -91,10 +93,10 @@ fn describe(seen: Symptoms<'_>) -> Option<String> {
         parts.push(format!("{act} fails: {error}"));
     }
     parts.extend(volume.map(str::to_owned));
-    (!parts.is_empty()).then(|| parts.join("; ").chars().take(MAX_LENGTH).collect())
+    (!parts.is_empty()).then(|| parts.join("; ").chars().take(MAX_CHARS).collect())
 }
 
-/// The first primary is being made, and nothing is wrong yet.
+/// Whether the first primary is still being created, which is not a problem.
 fn is_initialising(decision: &Decision) -> bool {
     let forms = |reason: &Reason| match reason {
         Reason::Initialising | Reason::Waiting { what: Awaited::LowerOrdinal } => true,
@@ -133,7 +135,8 @@ fn explain_reason(reason: &Reason) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// The words of a text without their digits. Line numbers stay, because the user needs them to correct a file.
+/// Returns the words of a text without their digits. Line numbers stay, because the user needs them to
+/// correct a file.
 fn without_numbers(text: &str) -> impl Iterator<Item = String> {
     let mut is_line = false;
     text.split(' ').map(move |word| {
@@ -149,10 +152,7 @@ mod tests {
     use ha::Lsn;
 
     use super::*;
-
-    fn at(seconds: u64) -> Instant {
-        Instant(seconds * 1_000_000_000)
-    }
+    use crate::driver::fixtures::{self, seconds};
 
     fn not_ready(why: &str) -> Readiness {
         Readiness::NotReady { why: why.to_owned() }
@@ -167,9 +167,14 @@ mod tests {
         Symptoms { readiness, decision, failing: None, volume: None }
     }
 
+    fn observe_failure(problem: &mut LastingProblem, act: &str, error: &str, second: u64) -> Option<String> {
+        let (ready, decision) = (Readiness::Ready, Decision::default());
+        let symptoms = Symptoms { failing: Some((act, error)), ..symptoms_of(&ready, &decision) };
+        problem.observe(symptoms, seconds(second))
+    }
+
     #[test]
     fn p29_the_leader_names_the_transaction_that_keeps_a_standby_closed() {
-        use super::super::fixtures;
         let mut view = fixtures::view(fixtures::record(0, 1), fixtures::primary(ha::Gate::Open));
         let peer = |number, condition| {
             fixtures::peer(number, |said| {
@@ -186,37 +191,37 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_is_told_once_and_what_ends_soon_never() {
+    fn only_lasting_problems_are_reported() {
         let mut problem = LastingProblem::default();
         let why = not_ready("does not follow the leader pg-0 yet");
-        assert_eq!(problem.observe(symptoms_of(&why, &removed(1)), at(0)), None);
-        assert_eq!(problem.observe(symptoms_of(&why, &removed(2)), at(9)), None);
-        let told = problem.observe(symptoms_of(&why, &removed(3)), at(10)).expect("it has lasted");
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(1)), seconds(0)), None);
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(2)), seconds(9)), None);
+        let text = problem.observe(symptoms_of(&why, &removed(3)), seconds(10)).expect("it has lasted");
         assert_eq!(
-            told,
+            text,
             "does not follow the leader pg-0 yet; the leader no longer has the WAL that this member needs, so it is \
              cloned anew"
         );
-        assert_eq!(problem.observe(symptoms_of(&Readiness::Ready, &Decision::default()), at(11)), None);
-        assert_eq!(problem.observe(symptoms_of(&why, &removed(3)), at(12)), None, "it begins anew");
+        assert_eq!(problem.observe(symptoms_of(&Readiness::Ready, &Decision::default()), seconds(11)), None);
+        assert_eq!(problem.observe(symptoms_of(&why, &removed(3)), seconds(12)), None, "it begins anew");
     }
 
     #[test]
-    fn an_act_that_fails_is_told_though_the_state_changes_with_each_attempt() {
+    fn a_failing_act_is_reported_although_the_state_keeps_changing() {
         let mut problem = LastingProblem::default();
         let waits = |what| Decision { because: vec![Reason::Waiting { what }], ..Decision::default() };
         let states = [
             (not_ready("PostgreSQL is stopped"), waits(Awaited::Standbys)),
             (not_ready("PostgreSQL is starting or stopping"), waits(Awaited::Recovery)),
         ];
-        let mut told = None;
+        let mut text = None;
         for second in 0..=10 {
             let (readiness, decision) = &states[second % 2];
             let failing = Some(("start-standby", "PostgreSQL does not start: no such library"));
-            told =
-                problem.observe(Symptoms { failing, ..symptoms_of(readiness, decision) }, at(second as u64));
+            text = problem
+                .observe(Symptoms { failing, ..symptoms_of(readiness, decision) }, seconds(second as u64));
         }
-        assert_eq!(told.as_deref(), Some("start-standby fails: PostgreSQL does not start: no such library"));
+        assert_eq!(text.as_deref(), Some("start-standby fails: PostgreSQL does not start: no such library"));
     }
 
     #[test]
@@ -225,45 +230,31 @@ mod tests {
         let readiness = not_ready("there is no data yet");
         let forming = Decision { because: vec![Reason::Initialising], ..Decision::default() };
         for second in 0..60 {
-            assert_eq!(problem.observe(symptoms_of(&readiness, &forming), at(second)), None);
+            assert_eq!(problem.observe(symptoms_of(&readiness, &forming), seconds(second)), None);
         }
-        let failing = Some(("initialise", "no such locale"));
-        problem.observe(Symptoms { failing, ..symptoms_of(&readiness, &forming) }, at(60));
-        let told = problem.observe(Symptoms { failing, ..symptoms_of(&readiness, &forming) }, at(70));
-        assert_eq!(told.as_deref(), Some("initialise fails: no such locale"));
+        let failing =
+            Symptoms { failing: Some(("initialise", "no such locale")), ..symptoms_of(&readiness, &forming) };
+        problem.observe(failing, seconds(60));
+        let text = problem.observe(failing, seconds(70));
+        assert_eq!(text.as_deref(), Some("initialise fails: no such locale"));
     }
 
     #[test]
     fn an_error_in_another_line_is_another_error() {
-        let (mut problem, ready) = (LastingProblem::default(), Readiness::Ready);
-        let decision = Decision::default();
-        for (now, error) in [(0, "line 3: no such type"), (10, "line 12: no such type")] {
-            assert_eq!(
-                problem.observe(
-                    Symptoms { failing: Some(("initialise", error)), ..symptoms_of(&ready, &decision) },
-                    at(now)
-                ),
-                None
-            );
-        }
+        let mut problem = LastingProblem::default();
+        assert_eq!(observe_failure(&mut problem, "initialise", "line 3: no such type", 0), None);
+        assert_eq!(observe_failure(&mut problem, "initialise", "line 12: no such type", 10), None);
     }
 
     #[test]
-    fn a_text_in_which_only_numbers_move_stays_as_it_was() {
-        let (mut problem, ready) = (LastingProblem::default(), Readiness::Ready);
-        let fails = |process: u32| format!("process {process} ended");
-        let decision = Decision::default();
-        let (first, second) = (fails(1), fails(2));
-        problem
-            .observe(Symptoms { failing: Some(("clone", &first)), ..symptoms_of(&ready, &decision) }, at(0));
-        let told = problem.observe(
-            Symptoms { failing: Some(("clone", &second)), ..symptoms_of(&ready, &decision) },
-            at(20),
-        );
-        assert_eq!(told.as_deref(), Some("clone fails: process 1 ended"));
-        problem.observe(Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) }, at(21));
-        let told = problem
-            .observe(Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) }, at(31));
-        assert_eq!(told.as_deref(), Some("nearly full"));
+    fn the_text_is_not_updated_when_only_numbers_change() {
+        let mut problem = LastingProblem::default();
+        observe_failure(&mut problem, "clone", "process 1 ended", 0);
+        let text = observe_failure(&mut problem, "clone", "process 2 ended", 20);
+        assert_eq!(text.as_deref(), Some("clone fails: process 1 ended"));
+        let (ready, decision) = (Readiness::Ready, Decision::default());
+        let full = Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) };
+        problem.observe(full, seconds(21));
+        assert_eq!(problem.observe(full, seconds(31)).as_deref(), Some("nearly full"));
     }
 }

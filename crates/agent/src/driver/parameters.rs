@@ -1,7 +1,8 @@
-//! The user's part of PostgreSQL's configuration, and which version of it is used.
+//! Validates the user's part of PostgreSQL's configuration, and tracks which version of it is used.
 //!
-//! New values are used only if PostgreSQL accepts them. If it refuses them, the last good ones stay, so that neither
-//! a running server nor its next start is harmed, and the refusal is reported until the user corrects it.
+//! New values are used only if PostgreSQL accepts them. Otherwise the last good ones stay, so that neither
+//! the running server nor its next start is harmed. The refusal is reported until the user corrects the
+//! values.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,42 +16,39 @@ use postgres::parameters::validate;
 use postgres::settings::{HbaLine, UserParameters, WalRetention};
 use postgres::{Binaries, Layout};
 
-use super::cluster_config::{ClusterConfig, ClusterConfigWatch};
-use super::hba_secret::{self, HbaSecret};
+use super::cluster_config::{ClusterConfig, ClusterConfigWatch, write_private};
+use super::hba_secret::{self, HbaSecretContents};
 
 /// Timeout of `postgres -C`, which only reads files.
-const VALIDATE: Duration = Duration::from_secs(10);
+const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which values PostgreSQL has accepted, has run with, and has refused.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ParameterState {
     /// The last values that PostgreSQL accepted.
     pub(crate) accepted: Option<PostgresSettings>,
-    /// The last values that it has run with, none of them waiting for a restart.
+    /// The last values that PostgreSQL has run with while none of them waited for a restart.
     pub(crate) proved: Option<PostgresSettings>,
-    /// The last values that it refused, and its messages.
+    /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
-    /// The Secret with which values were checked last.
-    checked_with: Option<HbaSecret>,
+    /// The Secret with which the values were last checked.
+    checked_with: Option<HbaSecretContents>,
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,
     /// The parameters that wait for a restart.
     pub(crate) pending_restart: BTreeSet<String>,
-    /// The configuration that the running server was last given.
-    pub(crate) given: Option<GivenConfiguration>,
+    /// The configuration that the running server last loaded.
+    pub(crate) given: Option<LoadedConfiguration>,
 }
 
-/// A configuration that the server was given. If any part of it is out of date, the server needs a reload.
+/// The inputs of a loaded configuration. If any of them changes, the server needs a reload.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct GivenConfiguration {
-    /// The run of PostgreSQL.
+pub(crate) struct LoadedConfiguration {
+    /// See [`super::server_facts::ServerFacts::run`].
     pub(crate) run: u64,
-    /// The user's values.
-    pub(crate) wishes: PostgresSettings,
-    /// The certificates.
+    pub(crate) user_settings: PostgresSettings,
     pub(crate) tls_generation: u64,
-    /// The Secret with values of the user's lines of `pg_hba.conf`.
-    pub(crate) hba_secret: Option<HbaSecret>,
+    pub(crate) hba_secret: Option<HbaSecretContents>,
     /// The WAL limits that follow from the volume's size.
     pub(crate) retention: Option<WalRetention>,
 }
@@ -71,7 +69,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    /// Begins with the stored values.
+    /// Loads the stored values.
     pub(crate) fn load(kept: PathBuf) -> Self {
         let read =
             |path: &Path| std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -92,29 +90,29 @@ impl Parameters {
         &self,
         settings: &MemberSettings,
         known: &ClusterConfig,
-        said: &mut ha::Announcement,
+        announcement: &mut ha::Announcement,
     ) {
         let (state, wanted) = (self.get(), &settings.postgres);
-        // A server that was not reloaded yet still shows the former certificate.
+        // Until the server reloads, it still presents the previous certificate.
         let reloaded = state.given.as_ref().is_some_and(|given| given.tls_generation == known.tls_generation);
-        said.certificates = reloaded.then(|| known.acknowledgement.clone()).flatten();
-        // Whether settings need a restart is unknown before the server was given them.
+        announcement.certificates = reloaded.then(|| known.acknowledgement.clone()).flatten();
+        // Whether the settings need a restart is unknown until the server has loaded them.
         let newest = state.newest(wanted);
-        let has_them = state.given.as_ref().is_some_and(|given| given.wishes == newest);
-        said.pending_restart = has_them.then_some(!state.pending_restart.is_empty());
-        said.observed_generation = has_them.then_some(settings.generation);
-        said.version = state.version;
-        said.parameters_refused =
+        let is_loaded = state.given.as_ref().is_some_and(|given| given.user_settings == newest);
+        announcement.pending_restart = is_loaded.then_some(!state.pending_restart.is_empty());
+        announcement.observed_generation = is_loaded.then_some(settings.generation);
+        announcement.version = state.version;
+        announcement.parameters_refused =
             state.refused.filter(|(refused, _)| refused == wanted).map(|(_, problems)| problems.join("; "));
     }
 
-    /// The values to render: the accepted ones, or these if none were ever accepted.
+    /// Returns the accepted values, or `wanted` if none were ever accepted.
     pub(crate) fn accepted_or(&self, wanted: &PostgresSettings) -> PostgresSettings {
         self.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
     }
 
-    /// Lets PostgreSQL's own programs check new values, and accepts them if they are fine. Needs a data directory.
-    /// False if they are refused.
+    /// Lets PostgreSQL's own programs check new values, and returns whether they were accepted. Needs a data
+    /// directory.
     pub(crate) async fn check_and_accept(
         &self,
         wanted: &PostgresSettings,
@@ -138,8 +136,8 @@ impl Parameters {
         }
         let problems = match parse_user_parameters(wanted) {
             Ok(user) => {
-                let said = validate(binaries, layout, &user, extent, VALIDATE).await?;
-                said.iter().map(|line| without_prefix(line).to_owned()).collect()
+                let output = validate(binaries, layout, &user, extent, VALIDATE_TIMEOUT).await?;
+                output.iter().map(|line| without_prefix(line).to_owned()).collect()
             }
             Err(error) => vec![format!("{error:#}")],
         };
@@ -151,17 +149,18 @@ impl Parameters {
         Ok(false)
     }
 
-    /// Writes the options of `pg_hba.conf` that these values take from a Secret. Returns what the Secret lacks.
+    /// Writes the options of `pg_hba.conf` that these values take from a Secret. Returns the problems with
+    /// the Secret.
     async fn write_hba_options(
         &self,
         wanted: &PostgresSettings,
         cluster_config: &ClusterConfigWatch,
     ) -> anyhow::Result<Vec<String>> {
-        let in_force = self.get().accepted;
+        let in_effect = self.get().accepted;
         let secret = match &wanted.hba_secret {
             None => None,
-            // The lines in force keep the values that they have until the Secret has been read.
-            Some(_) if in_force.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
+            // Lines that are already in effect keep their current values until the Secret has been read.
+            Some(_) if in_effect.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
             Some(name) => match cluster_config.hba_secret(name).await {
                 Ok(secret) => Some(secret),
                 Err(error) => return Ok(vec![format!("{}: {error:#}", hba_secret::FIELD)]),
@@ -177,10 +176,12 @@ impl Parameters {
         });
         let (Some(secret), Ok(_)) = (secret, parse_user_parameters(wanted)) else { return Ok(Vec::new()) };
         let (wanted, directory) = (wanted.clone(), cluster_config.hba_options_directory());
-        // While these lines are refused, older ones stay in force; their values in the Secret may have changed.
-        let in_force = in_force.filter(|others| *others != wanted && others.hba_secret == wanted.hba_secret);
+        // If the new lines are refused, the old ones stay in effect, so update their values from the Secret,
+        // too.
+        let in_effect =
+            in_effect.filter(|others| *others != wanted && others.hba_secret == wanted.hba_secret);
         let write = move || {
-            if let Some(others) = in_force {
+            if let Some(others) = in_effect {
                 hba_secret::write_options(&others, &secret, &directory)?;
             }
             hba_secret::write_options(&wanted, &secret, &directory)
@@ -188,11 +189,9 @@ impl Parameters {
         tokio::task::spawn_blocking(write).await?
     }
 
-    /// Accepts these values, durably.
+    /// Stores these values durably as the accepted ones.
     pub(crate) async fn accept(&self, wanted: &PostgresSettings) -> anyhow::Result<()> {
-        let (path, bytes) = (self.kept.clone(), serde_json::to_vec(wanted)?);
-        tokio::task::spawn_blocking(move || postgres::durable::write_if_changed(&path, &bytes, 0o600))
-            .await??;
+        write_private(self.kept.clone(), serde_json::to_vec(wanted)?).await?;
         self.update(|state| {
             state.accepted = Some(wanted.clone());
             state.refused = None;
@@ -200,15 +199,13 @@ impl Parameters {
         Ok(())
     }
 
-    /// Notes durably that PostgreSQL runs with the accepted values.
+    /// Records durably that PostgreSQL runs with the accepted values.
     pub(crate) async fn mark_proven(&self) -> anyhow::Result<()> {
         let state = self.get();
         if state.accepted.is_none() || state.accepted == state.proved {
             return Ok(());
         }
-        let (path, bytes) = (proven_path(&self.kept), serde_json::to_vec(&state.accepted)?);
-        tokio::task::spawn_blocking(move || postgres::durable::write_if_changed(&path, &bytes, 0o600))
-            .await??;
+        write_private(proven_path(&self.kept), serde_json::to_vec(&state.accepted)?).await?;
         self.update(|known| known.proved = state.accepted);
         Ok(())
     }
@@ -224,7 +221,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// Notes that PostgreSQL refuses these values. If it has never run, also clears the accepted values.
+    /// Records that PostgreSQL refuses these values. If it has never run, also clears the accepted values.
     pub(crate) fn refuse(&self, wanted: &PostgresSettings, problems: Vec<String>) {
         tracing::warn!(problems = problems.join("; "), "PostgreSQL refuses the new parameters");
         self.update(|state| {
@@ -244,7 +241,7 @@ fn proven_path(kept: &Path) -> PathBuf {
     kept.with_extension("proved.json")
 }
 
-/// The checks that need no PostgreSQL.
+/// Parses the user's settings, with the checks that need no PostgreSQL binary.
 pub(crate) fn parse_user_parameters(wanted: &PostgresSettings) -> anyhow::Result<UserParameters> {
     for (index, line) in wanted.hba.iter().enumerate() {
         let checked = HbaLine::new(line).and_then(|line| match wanted.hba_secret {
@@ -260,7 +257,7 @@ pub(crate) fn parse_user_parameters(wanted: &PostgresSettings) -> anyhow::Result
 mod tests {
     use super::*;
 
-    fn wishes(work_mem: &str) -> PostgresSettings {
+    fn user_settings(work_mem: &str) -> PostgresSettings {
         let parameters = [("work_mem".to_owned(), work_mem.to_owned())].into();
         PostgresSettings { parameters, ..PostgresSettings::default() }
     }
@@ -270,30 +267,29 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let kept = directory.path().join("parameters.json");
         let parameters = Parameters::load(kept.clone());
-        parameters.accept(&wishes("1MB")).await.unwrap();
+        parameters.accept(&user_settings("1MB")).await.unwrap();
         parameters.mark_proven().await.unwrap();
-        parameters.accept(&wishes("2MB")).await.unwrap();
+        parameters.accept(&user_settings("2MB")).await.unwrap();
         parameters.restore_proven("exit status 1").await.unwrap();
-        assert_eq!(parameters.accepted_or(&wishes("2MB")), wishes("1MB"));
+        assert_eq!(parameters.accepted_or(&user_settings("2MB")), user_settings("1MB"));
+        let reloaded = Parameters::load(kept);
         assert_eq!(
-            Parameters::load(kept).accepted_or(&wishes("2MB")),
-            wishes("1MB"),
-            "and keeps them over a restart"
+            reloaded.accepted_or(&user_settings("2MB")),
+            user_settings("1MB"),
+            "they survive a restart"
         );
-        let mut said = None;
-        parameters.update(|state| said = state.refused.clone());
-        assert_eq!(said.unwrap().0, wishes("2MB"));
+        assert_eq!(parameters.get().refused.unwrap().0, user_settings("2MB"));
     }
 
     #[test]
-    fn a_refused_line_is_told_with_its_field() {
+    fn a_refused_line_is_reported_with_its_field() {
         let hba = vec!["hostssl all all all scram-sha-256".to_owned(), "local all all trust".to_owned()];
-        let error = parse_user_parameters(&PostgresSettings { hba, ..wishes("1MB") }).unwrap_err();
+        let error = parse_user_parameters(&PostgresSettings { hba, ..user_settings("1MB") }).unwrap_err();
         assert!(error.to_string().starts_with("spec.postgres.hba[1]: "), "{error}");
     }
 
     #[test]
-    fn a_refusal_is_told_in_postgresqls_words_alone() {
+    fn a_refusal_is_reported_without_the_log_prefix() {
         let line = r#"2026-01-01 00:00:00.000 GMT [7] LOG:  invalid value for parameter "work_mem": "x""#;
         assert_eq!(without_prefix(line), r#"invalid value for parameter "work_mem": "x""#);
         assert_eq!(without_prefix("plain"), "plain");

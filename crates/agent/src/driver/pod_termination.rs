@@ -1,20 +1,19 @@
-//! When a pod that is being terminated may end.
+//! Decides when a terminating pod may end.
 //!
-//! The pod must not end while PostgreSQL runs or the write route points here. The peers must also have had time to hear
-//! its WAL position: if it holds the only copy, they cannot elect without that. Once PostgreSQL is stopped, the pod
-//! stays for at most [`LONGEST_STAY`].
+//! The pod must not end while PostgreSQL runs or `pgwrite` points to it. The peers must also have had time to
+//! receive its WAL position, because they cannot elect without it if this member holds the only copy. Once
+//! PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
 
 use std::time::Duration;
 
 use ha::{Instant, Postgres, RecordView, View};
 
-/// How long a former leader stays after the write route has moved. A node's proxy follows up to a second late. Until
-/// then clients retry at once if the port refuses them, but only after a second or more if the address is gone (K4).
+/// How long a former leader stays after `pgwrite` has moved, because kube-proxy follows up to a second late.
+/// Clients that still arrive retry at once if the port is closed, but only after a second or more if the
+/// pod's address is gone (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(2);
-/// The longest time that a stopped member stays to report how far its log reaches.
-const LONGEST_STAY: Duration = Duration::from_secs(15);
+const MAX_LINGER: Duration = Duration::from_secs(15);
 
-/// Since when PostgreSQL is stopped, and when the write route last pointed here.
 #[derive(Debug, Default)]
 pub(super) struct PodTermination {
     stopped_since: Option<Instant>,
@@ -22,14 +21,13 @@ pub(super) struct PodTermination {
 }
 
 impl PodTermination {
-    /// Notes whether the write route points here.
     pub(super) fn observe_route(&mut self, view: &View, now: Instant) {
         if matches!(view.route, ha::Route::Here { .. }) {
             self.routed_at = Some(now);
         }
     }
 
-    /// Whether the pod may end. `busy`: an act, a swap or a call is under way.
+    /// Whether the pod may end. `busy` means that an act, a swap or a call to the API server is running.
     pub(super) fn may_end(&mut self, view: &View, busy: bool, now: Instant) -> bool {
         let down = matches!(view.postgres, Postgres::Absent | Postgres::Stopped(_));
         if !down || busy {
@@ -37,7 +35,7 @@ impl PodTermination {
             return false;
         }
         let since = *self.stopped_since.get_or_insert(now);
-        let lingered = now.since(since) >= LONGEST_STAY;
+        let lingered = now.since(since) >= MAX_LINGER;
         let leader = match &view.record {
             RecordView::Known { record, .. } => record.leader.as_ref(),
             _ => None,

@@ -1,7 +1,8 @@
-//! Probes this member's PostgreSQL: over one session while it runs, by its control file while it does not.
+//! Probes this member's PostgreSQL: through one session while it runs, and by its control file while it is
+//! stopped.
 //!
-//! A failed probe says nothing about the server: even if nothing listens, only the supervisor knows which processes are
-//! left (P7). Facts that no query can show come from [`super::server_facts`].
+//! A failed probe proves nothing: even if nothing listens, only the supervisor knows which processes are left
+//! (P7). Facts that no query can show come from [`super::server_facts`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,27 +22,23 @@ use crate::driver::rejecting_standby::RejectingStandby;
 use crate::driver::stopped_server;
 use crate::postmaster::PostmasterState;
 
-/// Time between two probes.
-const PERIOD: Duration = Duration::from_millis(200);
-/// Time between two probes while a primary waits behind its gate for standbys to flush, because clients wait, too.
-const PERIOD_CLOSED: Duration = Duration::from_millis(10);
-/// Time between two searches for the oldest WAL file.
-const WAL: Duration = Duration::from_secs(2);
-/// Timeout of one probe.
-const BOUND: Duration = Duration::from_secs(1);
-/// If a running server does not answer in time, the last result stays valid for this long, because a busy server has
-/// not changed its role. Shorter than the default of `fence`.
-const HOLD: Duration = Duration::from_millis(2500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// A primary with a closed gate is probed more often, because clients wait until its standbys have flushed.
+const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
+const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// If a running server does not answer in time, the last result stays valid for this long, because a busy
+/// server has not changed its role. This is shorter than the default of `failover.fence`.
+const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
-/// What a probe has found.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ProbeResult {
+pub(crate) struct ProbedState {
     pub(crate) postgres: Postgres,
     /// When the probe began.
     pub(crate) probed_at: Instant,
 }
 
-/// Where the WAL of this primary begins, as it was found last.
+/// Caches the position at which the WAL of this primary begins.
 #[derive(Debug, Default)]
 struct OldestWal {
     run: u64,
@@ -49,47 +46,45 @@ struct OldestWal {
     begins: Option<Lsn>,
 }
 
-pub(crate) struct PostgresProbe(watch::Receiver<ProbeResult>);
+pub(crate) struct PostgresProbe(watch::Receiver<ProbedState>);
 
 impl PostgresProbe {
-    /// Starts to probe, for as long as the runtime lives.
     pub(crate) fn start(context: Arc<Context>) -> Self {
         let why = "not probed yet".to_owned();
-        let (looks, seen) = watch::channel(ProbeResult {
+        let (results, seen) = watch::channel(ProbedState {
             postgres: Postgres::Unknown { why },
             probed_at: Instant::default(),
         });
-        tokio::spawn(probe_repeatedly(context, looks));
+        tokio::spawn(probe_repeatedly(context, results));
         Self(seen)
     }
 
-    /// The last result.
-    pub(crate) fn get(&self) -> ProbeResult {
+    pub(crate) fn get(&self) -> ProbedState {
         self.0.borrow().clone()
     }
 
-    /// Reports every result that differs from the one before, and the first one after each act.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<ProbeResult> {
+    /// The receiver is notified of every changed result, and of the first result after each act.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<ProbedState> {
         self.0.clone()
     }
 }
 
-async fn probe_repeatedly(context: Arc<Context>, looks: watch::Sender<ProbeResult>) {
+async fn probe_repeatedly(context: Arc<Context>, results: watch::Sender<ProbedState>) {
     let mut prober = Prober::new(context.layout.clone());
     let mut processes = context.postmaster.watch_state();
     let (mut stream, mut wal, mut rejecting) = (None, OldestWal::default(), RejectingStandby::default());
-    while !looks.is_closed() {
+    while !results.is_closed() {
         let probed_at = clock::now();
         let state = *processes.borrow_and_update();
         let postgres = match state {
-            // While it shuts down, PostgreSQL still answers on an open session. It counts as stopping from the
-            // beginning.
+            // PostgreSQL still answers on an open session while it shuts down, so do not ask it. `Starting`
+            // also stands for a server that is stopping.
             PostmasterState::Running { .. } if context.server_facts.get().stopping => Postgres::Starting,
             PostmasterState::Running { .. } => {
                 let mut seen =
                     probe_running_server(&context, &mut prober, &mut stream, &mut wal, &mut rejecting).await;
                 if let Postgres::Standby(standby) = &mut seen {
-                    standby.received_at = last_arrival(standby, &looks.borrow());
+                    standby.received_at = last_arrival(standby, &results.borrow());
                 }
                 seen
             }
@@ -100,21 +95,21 @@ async fn probe_repeatedly(context: Arc<Context>, looks: watch::Sender<ProbeResul
         };
         if let Postgres::Unknown { why } = &postgres
             && matches!(state, PostmasterState::Running { .. })
-            && keeps_last_result(&looks.borrow(), probed_at)
+            && keeps_last_result(&results.borrow(), probed_at)
         {
             tracing::debug!(why, "a probe has failed");
-            tokio::time::sleep(PERIOD / 4).await;
+            tokio::time::sleep(PROBE_INTERVAL / 4).await;
             continue;
         }
-        let waits = matches!(&postgres, Postgres::Primary(primary) if primary.gate == Gate::Closed);
-        looks.send_if_modified(|look| {
-            let news = look.postgres != postgres;
-            let asked = context.last_act_ended_at() > look.probed_at;
-            *look = ProbeResult { postgres, probed_at };
-            news || asked
+        let is_gate_closed = matches!(&postgres, Postgres::Primary(primary) if primary.gate == Gate::Closed);
+        results.send_if_modified(|last| {
+            let changed = last.postgres != postgres;
+            let is_first_after_act = context.last_act_ended_at() > last.probed_at;
+            *last = ProbedState { postgres, probed_at };
+            changed || is_first_after_act
         });
         tokio::select! {
-            () = tokio::time::sleep(if waits { PERIOD_CLOSED } else { PERIOD }) => {}
+            () = tokio::time::sleep(if is_gate_closed { CLOSED_GATE_INTERVAL } else { PROBE_INTERVAL }) => {}
             () = context.probe_now.notified() => {}
             () = wait_for_end_of_stream(stream.as_ref()) => stream = None,
             _ = processes.changed() => {}
@@ -122,7 +117,8 @@ async fn probe_repeatedly(context: Arc<Context>, looks: watch::Sender<ProbeResul
     }
 }
 
-/// Waits until the walreceiver ends: a leader that stops for a switchover ends the stream with its last record.
+/// Waits until the walreceiver exits, so that the end of the leader's stream in a switchover is noticed at
+/// once.
 async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     match stream {
         Some((_, process)) => process.wait_for_end().await,
@@ -130,9 +126,9 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// When the newest WAL arrived. If this probe shows new WAL, that is the later of the previous probe's start and the
-/// sender's last message. Otherwise the time is unchanged.
-fn last_arrival(seen: &Standby, before: &ProbeResult) -> Option<Instant> {
+/// Estimates when the newest WAL arrived. If this probe shows new WAL, that is the later of the previous
+/// probe's start and the sender's last message. Otherwise the time is unchanged.
+fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
         known.received.and(seen.received_at.max(Some(before.probed_at)))
@@ -141,8 +137,9 @@ fn last_arrival(seen: &Standby, before: &ProbeResult) -> Option<Instant> {
     }
 }
 
-fn keeps_last_result(last: &ProbeResult, now: Instant) -> bool {
-    matches!(last.postgres, Postgres::Standby(_) | Postgres::Primary(_)) && now.since(last.probed_at) < HOLD
+fn keeps_last_result(last: &ProbedState, now: Instant) -> bool {
+    matches!(last.postgres, Postgres::Standby(_) | Postgres::Primary(_))
+        && now.since(last.probed_at) < MAX_RESULT_AGE
 }
 
 async fn probe_running_server(
@@ -152,7 +149,7 @@ async fn probe_running_server(
     wal: &mut OldestWal,
     rejecting: &mut RejectingStandby,
 ) -> Postgres {
-    let seen = prober.observe(BOUND).await;
+    let seen = prober.observe(PROBE_TIMEOUT).await;
     let receiver = match &seen {
         Observation::Standby(standby) if standby.streaming => standby.receiver,
         _ => None,
@@ -180,7 +177,7 @@ async fn probe_running_server(
         }
         Observation::Primary(seen) => {
             if context.server_facts.get().first_record.is_none() && !context.is_acting() {
-                // The promoting act was replaced, or its agent was killed, before it stored the result.
+                // The promotion was cancelled, or its agent was killed, before it stored the result.
                 if let Err(error) = complete_interrupted_promotion(context, prober, &seen).await {
                     return Postgres::Unknown { why: format!("{error:#}") };
                 }
@@ -195,15 +192,12 @@ impl OldestWal {
     /// Periodically finds the oldest WAL position. A standby that needs older WAL has to be cloned again.
     async fn find(&mut self, context: &Context, flushed: Lsn) -> Option<Lsn> {
         let (run, now) = (context.server_facts.get().run, clock::now());
-        if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= WAL) {
+        if self.run != run || self.probed_at.is_none_or(|at| now.since(at) >= OLDEST_WAL_INTERVAL) {
             (self.run, self.probed_at) = (run, Some(now));
-            self.begins = match wal_begins(context, flushed).await {
-                Ok(begins) => begins,
-                Err(error) => {
-                    tracing::debug!(error = format!("{error:#}"), "the oldest WAL file could not be found");
-                    None
-                }
-            };
+            self.begins = wal_begins(context, flushed).await.unwrap_or_else(|error| {
+                tracing::debug!(error = format!("{error:#}"), "the oldest WAL file could not be found");
+                None
+            });
         }
         self.begins
     }
@@ -218,7 +212,7 @@ async fn complete_interrupted_promotion(
     prober: &mut Prober,
     seen: &server::Primary,
 ) -> anyhow::Result<()> {
-    let session = prober.session(BOUND).await?;
+    let session = prober.session(PROBE_TIMEOUT).await?;
     let first = write_first_record(session).await?;
     let fence = fence_xid(session).await?;
     forget_planted_history(context, seen.timeline).await?;
@@ -286,22 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn wal_that_grew_arrived_between_two_looks_and_when_its_sender_was_heard() {
+    fn new_wal_arrived_after_the_previous_probe_and_the_senders_last_message() {
         let arrived = |known: Standby, seen: Standby| {
-            last_arrival(&seen, &ProbeResult { postgres: Postgres::Standby(known), probed_at: Instant(50) })
+            last_arrival(&seen, &ProbedState { postgres: Postgres::Standby(known), probed_at: Instant(50) })
         };
         let known = streams(Some(100), Some(20));
         assert_eq!(arrived(known.clone(), streams(Some(200), Some(70))), Some(Instant(70)));
-        assert_eq!(
-            arrived(known.clone(), streams(Some(200), Some(3))),
-            Some(Instant(50)),
-            "a clock set forward"
-        );
+        assert_eq!(arrived(known.clone(), streams(Some(200), Some(3))), Some(Instant(50)), "a clock jump");
         assert_eq!(arrived(known, streams(Some(100), Some(70))), Some(Instant(20)), "only a keepalive");
-        assert_eq!(
-            arrived(streams(None, None), streams(Some(100), Some(70))),
-            None,
-            "where it began to stream"
-        );
+        assert_eq!(arrived(streams(None, None), streams(Some(100), Some(70))), None, "the stream's start");
     }
 }

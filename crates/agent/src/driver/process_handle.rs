@@ -1,7 +1,6 @@
-//! A handle of a process of PostgreSQL (a pidfd). Unlike a process id, it never means another process.
+//! A pidfd for a process of PostgreSQL. Unlike a PID, it can never refer to another process.
 //!
-//! The end of the process is an event, so that nobody has to poll. This is the only module with unsafe code: one
-//! call, explained there. Proved by the tests of `act::stop`.
+//! The exit of the process can be awaited without polling. The tests of `act::stop` cover this module.
 
 use std::os::fd::OwnedFd;
 
@@ -13,27 +12,28 @@ use tokio::io::unix::AsyncFd;
 pub(crate) struct ProcessHandle(AsyncFd<OwnedFd>);
 
 impl ProcessHandle {
-    /// Opens the handle; none if the process has ended or cannot be opened.
+    /// Returns `None` if the process has exited or cannot be opened.
     #[expect(
         unsafe_code,
         reason = "tokio has no other way to wait for a descriptor that is none of its own kinds"
     )]
     pub(crate) fn open(pid: i32) -> Option<Self> {
         let process = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        // SAFETY: an `OwnedFd` stays the same open descriptor until it is dropped, and it outlives the registration.
+        // SAFETY: an `OwnedFd` stays the same open descriptor until it is dropped, and it outlives the
+        // registration.
         let registered = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) };
         registered.ok().map(Self)
     }
 
-    /// Waits for its end: the handle becomes readable then. May be dropped and called again.
+    /// Waits until the process exits, which makes the pidfd readable. Cancel safe.
     pub(crate) async fn wait_for_end(&self) {
         if self.0.readable().await.is_err() {
-            // This fails only while the runtime shuts down, when nobody waits for the answer.
+            // This fails only while the runtime shuts down, when the result no longer matters.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Sends SIGTERM. A process that has ended already is no error.
+    /// Sends SIGTERM. Does nothing if the process has already exited.
     pub(crate) fn terminate(&self) {
         let _ = pidfd_send_signal(self.0.get_ref(), Signal::TERM);
     }

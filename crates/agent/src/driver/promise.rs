@@ -1,9 +1,8 @@
-//! The durable promise: one small file beside the data directory (§2, I3).
+//! Stores the promise: the small file beside the data directory that holds this member's seals (§2, I3).
 //!
-//! A change of the promise counts only after the file and its directory were fsynced. Must never lower a seal, never
-//! replace a promise that exists but cannot be read (that would let a sealed member acknowledge again), and never
-//! survive the loss of the volume: a new volume gets a new incarnation. Proved by `a_promise_outlives_its_process`,
-//! `a_torn_promise_is_an_error_and_never_a_new_member` and `a_seal_never_sinks`.
+//! A change counts only after the file and its directory are fsynced, and a seal is never lowered. An
+//! unreadable promise is never replaced, because that would let a sealed member acknowledge again. The
+//! promise is lost together with its volume, so a new volume gets a new incarnation.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,7 +12,7 @@ use postgres::Layout;
 use postgres::durable_file::DurableFile;
 use tokio::sync::watch;
 
-/// The promise on disk and its copy in memory; the copy changes only after the disk did.
+/// The promise on disk and its copy in memory. The copy changes only after the file has.
 #[derive(Debug, Clone)]
 pub(crate) struct PromiseStore {
     file: Arc<DurableFile<Promise>>,
@@ -22,11 +21,11 @@ pub(crate) struct PromiseStore {
 }
 
 impl PromiseStore {
-    /// Reads the promise of this volume, or makes one with a random incarnation when the volume has neither a
+    /// Reads the promise of this volume. Creates one with a random incarnation if the volume has neither a
     /// promise nor a data directory.
     ///
-    /// Fails if the file is not a valid promise, or if there is data without a promise. In neither case may the member
-    /// take a new identity (I3).
+    /// Fails if the file is not a valid promise, or if there is data without a promise. In neither case may
+    /// the member take a new identity (I3).
     pub(crate) async fn open(layout: &Layout, cluster_uid: &str) -> anyhow::Result<Self> {
         let (layout, uid) = (layout.clone(), cluster_uid.to_owned());
         let file = DurableFile::new(layout.promise());
@@ -39,21 +38,19 @@ impl PromiseStore {
         Ok(Self { file: Arc::new(file), writing: Arc::default(), current })
     }
 
-    /// The promise as it is on disk.
     pub(crate) fn get(&self) -> Promise {
         self.current.borrow().clone()
     }
 
-    /// Reports every durable change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Promise> {
         self.current.subscribe()
     }
 
-    /// Changes the promise durably. Returns only once the change would survive a power cut. An update that changes
-    /// nothing writes nothing.
+    /// Changes the promise durably. Returns only once the change would survive a power cut. An update that
+    /// changes nothing writes nothing.
     ///
-    /// The whole change runs on a thread of its own, so that an act which is cancelled in the middle cannot leave
-    /// the disk ahead of the copy in memory.
+    /// The whole change runs on a blocking thread, so that cancelling the caller cannot leave the file ahead
+    /// of the copy in memory.
     pub(crate) async fn update(
         &self,
         change: impl FnOnce(&mut Promise) + Send + 'static,
@@ -89,8 +86,8 @@ fn load_or_create(
 ) -> anyhow::Result<Promise> {
     layout.prepare().context("preparing the volume")?;
     if let Some(promise) = file.load()? {
-        // A cluster that was recreated on retained volumes has another UID. The record that it has adopted decides
-        // whether it may use this data (K15).
+        // A cluster that was recreated on retained volumes has another UID. Its record decides whether it may
+        // use this data (K15).
         if promise.cluster_uid != cluster_uid {
             tracing::warn!(
                 promised = promise.cluster_uid,
@@ -162,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seal_never_sinks() {
+    async fn a_seal_is_never_lowered() {
         let directory = tempfile::tempdir().unwrap();
         let store = store(directory.path()).await.unwrap();
         store.update(|promise| promise.sealed_below = Epoch(7)).await.unwrap();

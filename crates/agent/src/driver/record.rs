@@ -1,8 +1,8 @@
-//! Reads the record, and is the only place that changes it.
+//! Reads the record from the Lease, and is the only place in the agent that changes it.
 //!
-//! Only a fresh read counts. A watch event merely requests one, because versions are opaque and a watch may lag behind
-//! an earlier answer. Must never run two swaps at once, never report a win that the API server has not confirmed, and
-//! never treat an error as a change (§2).
+//! Only a direct read counts. A watch event merely requests one, because resource versions are opaque and a
+//! watch may lag behind an earlier answer. Two swaps never run at once, a win is reported only after the API
+//! server has confirmed it, and an error is never treated as a change (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,15 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use crate::clock;
 
-/// Pause between attempts to find out whether a swap took place.
-const SETTLE_PAUSE: Duration = Duration::from_millis(300);
-/// Number of attempts at a swap whose outcome is unknown. After that, a new decision is needed.
-const SETTLE_TRIES: usize = 4;
-/// Pause after a read that failed.
-const RETRY: Duration = Duration::from_millis(500);
+const SWAP_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// How often a swap with an unknown outcome is attempted. After that, a new decision is needed.
+const SWAP_ATTEMPTS: usize = 4;
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reads and changes the record.
 #[derive(Clone)]
-pub(crate) struct RecordClient(Arc<Inner>);
+pub(crate) struct RecordClient(Arc<SharedRecordState>);
 
-struct Inner {
+struct SharedRecordState {
     store: RecordStore,
     state: watch::Sender<KnownRecord>,
     /// Held during each read and swap, so that the newest answer is stored last.
@@ -33,7 +30,7 @@ struct Inner {
     interval: watch::Sender<Duration>,
 }
 
-/// The newest snapshot, and the form of it that decisions are made on.
+/// The newest snapshot of the record, and the view of it that the protocol decides on.
 #[derive(Debug, Clone)]
 pub(crate) struct KnownRecord {
     view: RecordView,
@@ -41,12 +38,10 @@ pub(crate) struct KnownRecord {
 }
 
 impl KnownRecord {
-    /// The form that decisions are made on.
     pub(crate) fn view(&self) -> &RecordView {
         &self.view
     }
 
-    /// The content, when known.
     pub(crate) fn record(&self) -> Option<&Record> {
         match &self.view {
             RecordView::Known { record, .. } => Some(record),
@@ -55,16 +50,15 @@ impl KnownRecord {
     }
 }
 
-/// Whether a swap took place.
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The swap took place. Token and record are stored together ([`RecordClient::accept_won`]): a decision that saw
-    /// the win without the token would attribute it to an earlier agent process.
+    /// The caller must store the token and the record ([`RecordClient::store_read`]) together. A decision
+    /// that saw the win without the token would attribute it to an earlier agent process.
     Won {
         token: FenceToken,
         /// The record as it was written.
         read: Box<RecordRead>,
-        /// Before the request was sent.
+        /// The time just before the request was sent.
         asked_at: Instant,
     },
     /// The swap did not take place, or its outcome is unknown. The next view shows the current record.
@@ -72,12 +66,11 @@ pub(crate) enum SwapOutcome {
 }
 
 impl RecordClient {
-    /// A client that has not read the record yet.
     pub(crate) fn new(store: RecordStore) -> Self {
         let why = "not read yet".to_owned();
         let (state, _) = watch::channel(KnownRecord { view: RecordView::Unknown { why }, snapshot: None });
-        let (interval, _) = watch::channel(RETRY);
-        Self(Arc::new(Inner {
+        let (interval, _) = watch::channel(READ_RETRY_INTERVAL);
+        Self(Arc::new(SharedRecordState {
             store,
             state,
             request_lock: Mutex::new(()),
@@ -90,12 +83,10 @@ impl RecordClient {
         self.0.state.borrow().clone()
     }
 
-    /// Reports every change of what is known.
     pub(crate) fn subscribe(&self) -> watch::Receiver<KnownRecord> {
         self.0.state.subscribe()
     }
 
-    /// How old the record may get before it is read again.
     pub(crate) fn set_read_interval(&self, interval: Duration) {
         self.0.interval.send_if_modified(|old| std::mem::replace(old, interval) != interval);
     }
@@ -105,12 +96,12 @@ impl RecordClient {
         self.0.read_requested.notify_one();
     }
 
-    /// Reads for ever, at the wanted interval and whenever asked to.
+    /// Reads the record at the set interval and on request. Never returns.
     pub(crate) async fn read_periodically(self) {
         let mut interval = self.0.interval.subscribe();
         loop {
             let known = self.read_now().await.is_some();
-            let pause = if known { *interval.borrow_and_update() } else { RETRY };
+            let pause = if known { *interval.borrow_and_update() } else { READ_RETRY_INTERVAL };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = self.0.read_requested.notified() => {}
@@ -119,7 +110,7 @@ impl RecordClient {
         }
     }
 
-    /// Reads the record now. None after an error, and when there is no usable record.
+    /// Reads the record now. Returns `None` after an error, or if there is no usable record.
     pub(crate) async fn read_now(&self) -> Option<Record> {
         let _lock = self.0.request_lock.lock().await;
         let asked_at = clock::now();
@@ -136,20 +127,21 @@ impl RecordClient {
         record
     }
 
-    /// Tries this compare-and-swap, and finds out whether it took place.
+    /// Attempts this compare-and-swap, and finds out whether it took place.
     pub(crate) async fn swap(&self, swap: Swap) -> SwapOutcome {
         let _lock = self.0.request_lock.lock().await;
         let Some(snapshot) = self.get().snapshot.filter(|snapshot| *snapshot.version() == swap.expect) else {
             return SwapOutcome::NotWon { why: "the record has changed since the decision".to_owned() };
         };
         let mut why = String::new();
-        for attempt in 0..SETTLE_TRIES {
+        for attempt in 0..SWAP_ATTEMPTS {
             if attempt > 0 {
-                tokio::time::sleep(SETTLE_PAUSE).await;
+                tokio::time::sleep(SWAP_RETRY_INTERVAL).await;
             }
             let asked_at = clock::now();
-            // Retrying after an unknown outcome is safe: the swap expects the same version, so it cannot happen twice.
-            // If the first attempt succeeded after all, the store finds exactly this content and reports a win.
+            // Retrying after an unknown outcome is safe: the swap expects the same version, so it cannot
+            // happen twice. If the first attempt succeeded after all, the store finds exactly this content
+            // and reports a win.
             match self.0.store.swap(&snapshot, &swap.record).await {
                 Swapped::Won(now) => {
                     let version = now.version().clone();
@@ -158,23 +150,18 @@ impl RecordClient {
                 }
                 Swapped::Lost(read) => {
                     self.store_read(read, asked_at);
-                    return SwapOutcome::NotWon { why: "somebody else was faster".to_owned() };
+                    return SwapOutcome::NotWon { why: "another writer changed the record first".to_owned() };
                 }
                 Swapped::Refused { why } => return SwapOutcome::NotWon { why },
                 Swapped::Unknown { why: reason, .. } => why = reason,
             }
         }
         self.request_read();
-        SwapOutcome::NotWon { why: format!("nobody knows whether it took place: {why}") }
+        SwapOutcome::NotWon { why: format!("the outcome of the swap is unknown: {why}") }
     }
 
-    /// Stores the record of a won swap.
-    pub(crate) fn accept_won(&self, read: RecordRead, asked_at: Instant) {
-        self.store_read(read, asked_at);
-    }
-
-    /// Renews the Lease without changing the record, every 10 s in quorum mode: it shows people that the leader
-    /// lives.
+    /// Renews the Lease without changing the record. In quorum mode, this only shows users that the leader is
+    /// alive.
     pub(crate) async fn renew_lease(&self) {
         let Ok(_lock) = self.0.request_lock.try_lock() else { return };
         let Some(snapshot) = self.get().snapshot else { return };
@@ -189,8 +176,8 @@ impl RecordClient {
         }
     }
 
-    /// Stores the answer of a read. After an error the last snapshot stays, unconfirmed.
-    fn store_read(&self, read: RecordRead, asked_at: Instant) {
+    /// Stores the result of a read or a swap. After an error, the last snapshot stays but is not confirmed.
+    pub(crate) fn store_read(&self, read: RecordRead, asked_at: Instant) {
         self.0.state.send_if_modified(|state| {
             let next = match read {
                 RecordRead::Known(snapshot) => {
@@ -198,7 +185,8 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // Use now, not `asked_at`: the renewal may have been sent just before this answer (§5).
+                        // Use now, not `asked_at`: the renewal may have been sent just before this answer
+                        // (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

@@ -1,6 +1,6 @@
-//! Maintenance of the record: keeps a copy of it on the volume, reads it often enough, and renews the Lease.
+//! Maintains the record: keeps a copy on the volume, adjusts how often it is read, and renews the Lease.
 //!
-//! Must never write to the Lease while a swap is decided or under way, nor replace a newer copy by an older record.
+//! The Lease is never renewed while a swap runs, and an older record never replaces a newer copy.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use tokio::task::JoinHandle;
 
 use super::context::Context;
 
-/// How often the leader renews the Lease in quorum mode. It only shows people that the leader lives: no authority
-/// rests on it.
+/// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
+/// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the record is read while something is uncertain, and while the cluster is healthy.
-const READ_OFTEN: Duration = Duration::from_millis(900);
-const READ_SELDOM: Duration = Duration::from_secs(10);
+/// The read intervals while something is uncertain, and while the cluster is healthy.
+const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
+const SLOW_READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When the Lease was renewed last, and the task that writes a copy of the record.
 #[derive(Debug, Default)]
 pub(super) struct RecordUpkeep {
     renewed_at: Instant,
+    /// The task that copies the record into the promise.
     writing: Option<JoinHandle<()>>,
 }
 
@@ -37,7 +37,8 @@ impl RecordUpkeep {
         self.renew_lease(context, view, swapping, now);
     }
 
-    /// Keeps the newest record beside the promise: the operator rebuilds a lost record from the members' copies (§2).
+    /// Copies the newest record into the promise, because the operator rebuilds a lost record from the
+    /// members' copies (§2).
     fn keep_record(&mut self, context: &Context, view: &View) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let kept = view.promise.last_record.as_ref();
@@ -47,7 +48,7 @@ impl RecordUpkeep {
             let (promise, record) = (context.promise.clone(), Record::clone(record));
             let (me, boot) = (view.member.clone(), view.boot);
             self.writing = Some(tokio::spawn(async move {
-                // Compares again, because the winner of an election may have stored its own record meanwhile.
+                // `keep` compares again, because an election may have stored a newer record meanwhile.
                 let kept = promise.update(move |promise| promise.keep(&record, &me, boot));
                 if let Err(error) = kept.await {
                     tracing::warn!(
@@ -59,7 +60,6 @@ impl RecordUpkeep {
         }
     }
 
-    /// Renews the Lease as the leader's sign of life, but never while a swap is decided or under way.
     fn renew_lease(&mut self, context: &Context, view: &View, swapping: bool, now: Instant) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let due = now.since(self.renewed_at) >= RENEW_INTERVAL && record.lease_millis.is_none();
@@ -85,10 +85,14 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
         _ => false,
     };
     let fence = view.settings.fence / 3;
-    context.record.set_read_interval(if settled { READ_SELDOM } else { READ_OFTEN.min(fence) });
+    context.record.set_read_interval(if settled {
+        SLOW_READ_INTERVAL
+    } else {
+        FAST_READ_INTERVAL.min(fence)
+    });
     let RecordView::Known { record, .. } = &view.record else { return };
-    let newer = |said: &ha::Announcement| {
-        let seen = (said.record_epoch, said.record_generation);
+    let newer = |announced: &ha::Announcement| {
+        let seen = (announced.record_epoch, announced.record_generation);
         seen > (record.epoch, record.generation)
     };
     if view.peers.values().any(|peer| newer(&peer.announcement)) {
@@ -96,9 +100,9 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether every standby of the electorate has confirmed this leader recently. An election needs their seals, so the
-/// leader's authority then does not depend on the record. When one of them falls silent, the record is read at once,
-/// long before `fence` has passed (I14).
+/// Whether every standby of the electorate has recently confirmed this leader. An election needs their seals,
+/// so the leader then need not read the record to know that it still leads. When a standby falls silent, the
+/// record is read at once, long before `failover.fence` has passed (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {
@@ -118,8 +122,8 @@ fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
 mod tests {
     use ha::{Electorate, Epoch, Gate};
 
-    use super::super::fixtures;
     use super::*;
+    use crate::driver::fixtures;
 
     #[test]
     fn i14_the_record_is_read_seldom_only_while_every_standby_confirms_its_leader() {
@@ -134,14 +138,11 @@ mod tests {
         }
         assert!(is_confirmed(&record, &view, now));
         assert!(!is_confirmed(&record, &view, now.after(view.settings.fence / 3)), "it fell silent");
-        let peer = |view: &mut View| {
-            view.peers.values_mut().next().map(|peer| peer.announcement.sealed_below = Epoch(5))
-        };
         let mut sealed = view.clone();
-        assert!(peer(&mut sealed).is_some());
-        assert!(!is_confirmed(&record, &sealed, now), "a sealed one confirms nothing");
+        sealed.peers.values_mut().next().unwrap().announcement.sealed_below = Epoch(5);
+        assert!(!is_confirmed(&record, &sealed, now), "a sealed standby confirms nothing");
         let leased = Record { lease_millis: Some(15_000), ..record.clone() };
-        assert!(!is_confirmed(&leased, &view, now), "a lease is looked at");
+        assert!(!is_confirmed(&leased, &view, now), "asynchronous mode depends on the Lease");
         let mut two = record.clone();
         two.electorates.push(Electorate::new(fixtures::id(1), [fixtures::id(2)].into(), 1));
         assert!(!is_confirmed(&two, &view, now), "a change is under way");

@@ -1,22 +1,23 @@
-//! Which members were removed for good, so that their slots and replication roles may be dropped.
+//! Finds out which members were removed permanently, so that their slots and replication roles may be
+//! dropped.
 //!
-//! A slot is named after an incarnation, so it does not show which member owned it. But once the incarnation of every
-//! member in the spec is known, all other slots belong to removed members. Must always keep the members of the record's
-//! electorates. Must decide nothing until every wanted member was heard, because any unknown slot could be that
-//! member's.
+//! A slot is named after an incarnation, so it does not show which pod owned it. But once the incarnation of
+//! every member in the spec is known, all other slots belong to removed members. Until then nothing is
+//! dropped, because any slot could belong to a member that has not been heard yet. Members of the record's
+//! electorates are always kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha::{Incarnation, MemberId, MemberName, Peer, Record};
 
-/// The members whose slots and roles stay; none while that is unknown.
+/// Returns the members whose slots and roles stay, or `None` while that is unknown.
 pub(crate) fn members_to_keep<'a>(
     record: &Record,
     wanted: impl IntoIterator<Item = &'a String>,
     heard: &BTreeMap<MemberName, Peer>,
     own: &MemberId,
 ) -> Option<BTreeSet<Incarnation>> {
-    // An epoch that is not committed may still lose to a member of an older electorate.
+    // While this epoch is not committed, a member of an older electorate may still take over.
     record.fence_xid?;
     for name in wanted {
         if *name != own.name.0 && !heard.contains_key(&MemberName(name.clone())) {
@@ -36,8 +37,8 @@ pub(crate) fn members_to_keep<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixtures::{id, peer, record};
     use super::*;
+    use crate::driver::fixtures::{id, peer, record};
 
     use ha::Electorate;
 

@@ -1,9 +1,10 @@
-//! Publishes who leads: the slices of `pgwrite` and `pgread`, the labels of the pods, and the status (§4 step 8,
-//! K1–K4, K18, K19).
+//! Publishes who leads: in the EndpointSlices of `pgwrite` and `pgread`, the pod labels, and the status (§4
+//! step 8, K1–K4, K18, K19).
 //!
-//! `pgwrite` comes first, then `pgread`, then labels, then the status. A call that fails is tried again, and what is
-//! right already is not written. Must never write anything but a retraction unless this very boot leads; the epoch
-//! guards every slice (S5). One call runs at a time, beside the acts on PostgreSQL.
+//! The writes happen in that order, one at a time, in the background. A failed call is retried, and values
+//! that are already correct are not written. Unless this boot leads, the agent only removes its own pod from
+//! `pgwrite` and reports problems in the status. Every slice carries an epoch, so that a former leader cannot
+//! overwrite its successor (S5).
 
 mod desired;
 mod leaderless_status;
@@ -31,28 +32,27 @@ use crate::config::Config;
 use crate::peers::Notes;
 use desired::{DesiredRoutes, ServingLeader};
 use leaderless_status::{LeaderlessStatus, ProblemsByMember};
-use own_pod::OwnPod;
+use own_pod::PodIdentity;
 use readers::ReadersSlice;
 use slice_prefetch::SlicePrefetch;
 use slice_watches::SliceWatches;
 pub(super) use status::apply_status;
 
-/// Pause after a call that failed.
-const PAUSE: Duration = Duration::from_secs(1);
-/// After a failover, everything but `pgwrite` is written this much later, so that it does not compete with
-/// reconnecting clients for the processor.
-const CLIENTS_FIRST: Duration = Duration::from_millis(250);
-/// How long a watch of pods may lag behind a label that was written.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// After a failover, everything except `pgwrite` is written this much later, so that the calls do not compete
+/// with reconnecting clients for CPU time.
+const SECONDARY_WRITES_DELAY: Duration = Duration::from_millis(250);
+/// How long the watch of a pod may lag behind a written label.
 const LABEL_LAG: Duration = Duration::from_secs(2);
 
-/// Publishes by one call to the API server at a time.
 pub(crate) struct RoutePublisher {
     calls: Calls,
     slices: Slices,
     watches: kube::Client,
-    own_pod: OwnPod,
+    own_pod: PodIdentity,
     write: SliceWatches,
-    running: Option<JoinHandle<EndedCall>>,
+    /// The running call, with its name for the log.
+    running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
     readers: ReadersSlice,
@@ -60,7 +60,7 @@ pub(crate) struct RoutePublisher {
     written: WrittenInEpoch,
     failovers: FailoverObserver,
     stored_failover: StoredFailover,
-    /// What each member reports for people, this one included.
+    /// The notes of each member for the status, including this member's.
     notes: BTreeMap<MemberName, Notes>,
 }
 
@@ -68,13 +68,13 @@ pub(crate) struct RoutePublisher {
 #[derive(Debug, Default)]
 struct WrittenInEpoch {
     epoch: Epoch,
-    /// When its gate was first seen open and `pgwrite` right.
+    /// When the gate was first seen open with `pgwrite` pointing here.
     since: Instant,
     labels: BTreeMap<String, (String, Role, Instant)>,
     status: Option<api::PostgresClusterStatus>,
 }
 
-/// The last failover that the status named before this member led.
+/// The value of `status.lastFailover` from before this member led.
 #[derive(Debug, Default)]
 enum StoredFailover {
     #[default]
@@ -82,29 +82,22 @@ enum StoredFailover {
     Read(Option<api::LastFailover>),
 }
 
-/// A call that ended.
+/// What a successful call has written or read.
 #[derive(Debug)]
-pub(crate) enum EndedCall {
-    /// The slice of `pgwrite` was written.
-    Write(Epoch, anyhow::Result<()>),
-    /// The slices were emptied.
-    Retracted(anyhow::Result<()>),
-    /// The slice of `pgread` was written with these pods.
-    Readers(Epoch, Vec<Target>, anyhow::Result<()>),
-    /// A pod was labelled.
-    Label(Epoch, String, String, Role, anyhow::Result<()>),
-    /// The last failover was read from the status.
-    StoredFailover(anyhow::Result<Option<api::LastFailover>>),
-    /// These problems were written to the status.
-    Problems(ProblemsByMember, anyhow::Result<()>),
-    /// The status was written.
-    Status(Epoch, Box<api::PostgresClusterStatus>, anyhow::Result<()>),
+enum CompletedCall {
+    WriteSlice(Epoch),
+    Retraction,
+    ReadSlice(Epoch, Vec<Target>),
+    Label { epoch: Epoch, pod: String, uid: String, role: Role },
+    StoredFailover(Option<api::LastFailover>),
+    Problems(ProblemsByMember),
+    Status(Epoch, Box<api::PostgresClusterStatus>),
 }
 
 impl RoutePublisher {
     pub(crate) fn new(config: &Config, boot: Boot, calls: Calls, watches: kube::Client) -> Self {
         let slices = Slices::new(calls.clone(), FieldManager::AGENT);
-        let own_pod = OwnPod {
+        let own_pod = PodIdentity {
             cluster: config.cluster.clone(),
             namespace: config.namespace.clone(),
             pod: config.pod_name.clone(),
@@ -113,7 +106,6 @@ impl RoutePublisher {
             node: config.node_name.clone(),
             boot,
         };
-        let never = Instant::default();
         Self {
             calls,
             slices,
@@ -121,7 +113,7 @@ impl RoutePublisher {
             own_pod,
             write: SliceWatches::default(),
             running: None,
-            not_before: never,
+            not_before: Instant::default(),
             slice_prefetch: SlicePrefetch::default(),
             readers: ReadersSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
@@ -142,7 +134,6 @@ impl RoutePublisher {
         }
     }
 
-    /// Stores what this member and the others report for people.
     pub(crate) fn set_notes(
         &mut self,
         own: &MemberName,
@@ -174,7 +165,8 @@ impl RoutePublisher {
         common.unwrap_or(ha::Route::Unknown)
     }
 
-    /// Whether a slice of `pgwrite` points at this pod, written in whatever life of it; none before they were read.
+    /// Whether a slice of `pgwrite` points at this pod, whichever boot wrote it. `None` until the slices have
+    /// been read.
     pub(crate) fn points_here(&self) -> Option<bool> {
         let each = self.write.slices().map(|(_, slice)| match slice {
             Lookup::Unknown => None,
@@ -190,7 +182,7 @@ impl RoutePublisher {
     pub(crate) fn start_next_call(
         &mut self,
         view: &View,
-        said: &ha::Announcement,
+        announced: &ha::Announcement,
         action: Option<RouteAction>,
         wanted: &api::MemberSettings,
         pods: &BTreeMap<String, PodFacts>,
@@ -210,46 +202,47 @@ impl RoutePublisher {
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let epoch = desired::known_epoch(view);
                 self.written = WrittenInEpoch::default();
-                self.running = Some(tokio::spawn(async move {
-                    EndedCall::Retracted(retract(&slices, &routes, &own_pod, epoch).await)
-                }));
+                self.spawn_call("retraction", async move {
+                    retract(&slices, &routes, &own_pod, epoch).await?;
+                    Ok(CompletedCall::Retraction)
+                });
                 return;
             }
             Some(RouteAction::Publish { epoch }) => {
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let seen = self.slice_prefetch.take_result(epoch);
-                self.running = Some(tokio::spawn(async move {
+                self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
-                    // Whatever comes of this, `publish` below writes the other address families, and this one if
-                    // it is not right yet.
+                    // The result does not matter, because `publish` below writes every IP family that is not
+                    // correct yet.
                     if let Some(seen) = seen.await {
                         let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
                     }
-                    let written = publish(&slices, route, &routes.families, epoch, boot, &targets);
-                    EndedCall::Write(epoch, written.await)
-                }));
+                    publish(&slices, route, &routes.families, epoch, boot, &targets).await?;
+                    Ok(CompletedCall::WriteSlice(epoch))
+                });
                 return;
             }
         }
         if let Some(leading) = ServingLeader::of(view) {
             self.leaderless_status.reset();
-            self.start_leader_call(&leading, (view, said), wanted, pods, routes, now);
-        } else if let Some(problems) = self.leaderless_status.due((view, said), &self.notes, now) {
+            self.start_leader_call(&leading, (view, announced), wanted, pods, routes, now);
+        } else if let Some(problems) = self.leaderless_status.due((view, announced), &self.notes, now) {
             let (calls, own_pod, uid) =
                 (self.calls.clone(), self.own_pod.clone(), wanted.cluster.uid.clone());
-            self.running = Some(tokio::spawn(async move {
-                let written = leaderless_status::write_problems(&calls, &own_pod, &uid, &problems).await;
-                EndedCall::Problems(problems, written)
-            }));
+            self.spawn_call("status", async move {
+                leaderless_status::write_problems(&calls, &own_pod, &uid, &problems).await?;
+                Ok(CompletedCall::Problems(problems))
+            });
         }
     }
 
-    /// Starts the next call of a leader whose `pgwrite` slice is right.
+    /// Starts the next call of a leader to which `pgwrite` already points.
     fn start_leader_call(
         &mut self,
         leading: &ServingLeader<'_>,
-        (view, said): (&View, &ha::Announcement),
+        (view, announced): (&View, &ha::Announcement),
         wanted: &api::MemberSettings,
         pods: &BTreeMap<String, PodFacts>,
         routes: DesiredRoutes,
@@ -259,126 +252,102 @@ impl RoutePublisher {
         if self.written.epoch != epoch {
             self.written = WrittenInEpoch { epoch, since: now, ..WrittenInEpoch::default() };
         }
-        if now.since(self.written.since) < CLIENTS_FIRST {
+        if now.since(self.written.since) < SECONDARY_WRITES_DELAY {
             return;
         }
         let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
-        self.readers.watches.watch(
-            &self.watches,
-            &self.own_pod.namespace,
-            &routes.read.service,
-            &routes.families,
-        );
+        let (namespace, service) = (&self.own_pod.namespace, &routes.read.service);
+        self.readers.watches.watch(&self.watches, namespace, service, &routes.families);
         if let Some(readers) = self.readers.due(epoch, readers, now) {
             let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
-            self.running = Some(tokio::spawn(async move {
-                let written = publish(&slices, &routes.read, &routes.families, epoch, boot, &readers).await;
-                EndedCall::Readers(epoch, readers, written)
-            }));
+            self.spawn_call("pgread", async move {
+                publish(&slices, &routes.read, &routes.families, epoch, boot, &readers).await?;
+                Ok(CompletedCall::ReadSlice(epoch, readers))
+            });
             return;
         }
         let label = pods.values().find_map(|pod| {
             let role = if pod.uid == self.own_pod.pod_uid { Role::Master } else { Role::Replica };
-            let said = pod.role == Some(role);
-            let wrong = !said && !self.was_just_labelled(pod, role, now) && !pod.finished;
+            let wrong = pod.role != Some(role) && !self.was_just_labelled(pod, role, now) && !pod.finished;
             wrong.then(|| (pod.name.clone(), pod.uid.clone(), role))
         });
-        // The leader's own label comes first, because people look for it.
+        // The leader's own label comes first, because users look for it.
         let own = pods
             .get(&self.own_pod.pod)
             .filter(|pod| pod.uid == self.own_pod.pod_uid && pod.role != Some(Role::Master))
             .filter(|pod| !self.was_just_labelled(pod, Role::Master, now))
             .map(|pod| (pod.name.clone(), pod.uid.clone(), Role::Master));
-        if let Some((name, uid, role)) = own.or(label) {
+        if let Some((pod, uid, role)) = own.or(label) {
             let (calls, namespace) = (self.calls.clone(), self.own_pod.namespace.clone());
-            self.running = Some(tokio::spawn(async move {
-                let said = set_role(&calls, &namespace, &name, &uid, Some(role)).await;
-                EndedCall::Label(epoch, name, uid, role, said.map(drop).map_err(Into::into))
-            }));
+            self.spawn_call("label", async move {
+                set_role(&calls, &namespace, &pod, &uid, Some(role)).await?;
+                Ok(CompletedCall::Label { epoch, pod, uid, role })
+            });
             return;
         }
-        // A failover that this agent did not see stays in the status: a server-side apply without it would remove it.
+        // Carry over a failover that this agent did not observe, because server-side apply would otherwise
+        // remove it.
         let last = match (self.failovers.last(), &self.stored_failover) {
             (Some(seen), _) => Some(seen.clone()),
             (None, StoredFailover::Read(before)) => before.clone(),
             (None, StoredFailover::Unread) => {
                 let (calls, own_pod) = (self.calls.clone(), self.own_pod.clone());
-                self.running = Some(tokio::spawn(async move {
-                    EndedCall::StoredFailover(
-                        status::last_failover(&calls, &own_pod.namespace, &own_pod.cluster).await,
-                    )
-                }));
+                self.spawn_call("the last failover", async move {
+                    let status = status::read_status(&calls, &own_pod).await?;
+                    Ok(CompletedCall::StoredFailover(status.last_failover))
+                });
                 return;
             }
         };
-        let status = status::leader_status(leading, (view, said), &self.notes, wanted, pods, last, now);
+        let status = status::leader_status(leading, (view, announced), &self.notes, wanted, pods, last, now);
         if self.written.status.as_ref() != Some(&status) {
             let (calls, own_pod, uid) =
                 (self.calls.clone(), self.own_pod.clone(), wanted.cluster.uid.clone());
-            self.running = Some(tokio::spawn(async move {
-                let cluster = (own_pod.namespace.as_str(), own_pod.cluster.as_str(), uid.as_str());
-                let said = status::apply_status(&calls, FieldManager::AGENT_STATUS, cluster, &status).await;
-                EndedCall::Status(epoch, Box::new(status), said)
-            }));
+            self.spawn_call("status", async move {
+                status::apply_agent_status(&calls, &own_pod, &uid, &status).await?;
+                Ok(CompletedCall::Status(epoch, Box::new(status)))
+            });
         }
     }
 
-    /// Waits for the running call to end; for ever when there is none. May be dropped and called again.
+    fn spawn_call<F>(&mut self, what: &'static str, call: F)
+    where
+        F: Future<Output = anyhow::Result<CompletedCall>> + Send + 'static,
+    {
+        self.running = Some((what, tokio::spawn(call)));
+    }
+
+    /// Waits for the running call to end, or forever if there is none. Cancel safe.
     pub(crate) async fn wait_for_call(&mut self, clock: impl Fn() -> Instant) {
-        let Some(running) = &mut self.running else { return std::future::pending().await };
-        let done = running.await;
+        let Some((what, task)) = &mut self.running else { return std::future::pending().await };
+        let (what, outcome) = (*what, task.await);
         self.running = None;
-        let (what, outcome) = match done {
-            Ok(done) => self.handle_ended_call(done, clock()),
-            Err(error) => ("call", Err(error.into())),
-        };
-        if let Err(error) = outcome {
-            tracing::warn!(what, error = format!("{error:#}"), "could not write to the API server");
-            self.not_before = clock().after(PAUSE);
-        }
-    }
-
-    fn handle_ended_call(&mut self, done: EndedCall, now: Instant) -> (&'static str, anyhow::Result<()>) {
-        match done {
-            EndedCall::Write(epoch, outcome) => {
-                if outcome.is_ok() {
-                    tracing::info!(%epoch, "pgwrite points here");
-                }
-                ("pgwrite", outcome)
-            }
-            EndedCall::Retracted(outcome) => ("retraction", outcome),
-            EndedCall::Readers(epoch, readers, outcome) => {
-                if outcome.is_ok() {
-                    self.readers.set_written(epoch, readers, now);
-                }
-                ("pgread", outcome)
-            }
-            EndedCall::Label(epoch, name, uid, role, outcome) => {
-                if outcome.is_ok() && self.written.epoch == epoch {
-                    self.written.labels.insert(name, (uid, role, now));
-                }
-                ("label", outcome)
-            }
-            EndedCall::StoredFailover(outcome) => {
-                let outcome = outcome.map(|before| self.stored_failover = StoredFailover::Read(before));
-                ("the last failover", outcome)
-            }
-            EndedCall::Problems(problems, outcome) => {
-                if outcome.is_ok() {
-                    self.leaderless_status.set_written(problems);
-                }
-                ("status", outcome)
-            }
-            EndedCall::Status(epoch, status, outcome) => {
-                if outcome.is_ok() && self.written.epoch == epoch {
-                    self.written.status = Some(*status);
-                }
-                ("status", outcome)
+        match outcome.unwrap_or_else(|error| Err(error.into())) {
+            Ok(call) => self.record_completed_call(call, clock()),
+            Err(error) => {
+                tracing::warn!(what, error = format!("{error:#}"), "could not write to the API server");
+                self.not_before = clock().after(RETRY_INTERVAL);
             }
         }
     }
 
-    /// Whether this pod was given this label so lately that the watch need not show it yet.
+    fn record_completed_call(&mut self, call: CompletedCall, now: Instant) {
+        match call {
+            CompletedCall::WriteSlice(epoch) => tracing::info!(%epoch, "pgwrite points here"),
+            CompletedCall::ReadSlice(epoch, readers) => self.readers.set_written(epoch, readers, now),
+            CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {
+                self.written.labels.insert(pod, (uid, role, now));
+            }
+            CompletedCall::StoredFailover(stored) => self.stored_failover = StoredFailover::Read(stored),
+            CompletedCall::Problems(problems) => self.leaderless_status.set_written(problems),
+            CompletedCall::Status(epoch, status) if self.written.epoch == epoch => {
+                self.written.status = Some(*status);
+            }
+            CompletedCall::Retraction | CompletedCall::Label { .. } | CompletedCall::Status(..) => {}
+        }
+    }
+
+    /// Whether this pod got this label so recently that the watch may not show it yet.
     fn was_just_labelled(&self, pod: &PodFacts, role: Role, now: Instant) -> bool {
         self.written
             .labels
@@ -386,7 +355,6 @@ impl RoutePublisher {
             .is_some_and(|(uid, given, at)| *uid == pod.uid && *given == role && now.since(*at) < LABEL_LAG)
     }
 
-    /// Whether a call is under way.
     pub(crate) fn is_busy(&self) -> bool {
         self.running.is_some()
     }
@@ -411,7 +379,7 @@ async fn publish(
 async fn retract(
     slices: &Slices,
     routes: &DesiredRoutes,
-    own_pod: &OwnPod,
+    own_pod: &PodIdentity,
     epoch: Epoch,
 ) -> anyhow::Result<()> {
     for family in &routes.families {

@@ -1,36 +1,39 @@
-//! What the agent knows of the running PostgreSQL and no query shows.
+//! Facts about the running PostgreSQL that only the agent knows, because no query shows them.
 //!
-//! `SHOW` does not prove which names are in force (rule 7a), a reload reaches each process at its own time (P13), and
-//! no view tells which life of the upstream was checked. So an act stores "unknown" or the cautious value here
-//! *before* it changes something, and the new value once it is proved. Every start of PostgreSQL resets all of it.
+//! `SHOW` does not prove which `synchronous_standby_names` are in effect (rule 7a), a reload reaches each
+//! process at a different time (P13), and no system view shows which boot of the upstream was checked. So an
+//! act stores "unknown" or the cautious value here *before* it changes something, and the new value once it
+//! is verified. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ha::{Gate, Incarnation, Lsn, Names, Position, Upstream};
+use postgres::settings::GateState;
 
 /// Facts about one run of PostgreSQL, from its start to its end.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct ServerFacts {
-    /// Counts the runs, so that a probe of an earlier run is recognised.
+    /// Incremented at each start and stop of PostgreSQL, so that results from an earlier run are recognized.
     pub(crate) run: u64,
     /// The upstream in the configuration, as checked by the act that wrote it.
     pub(crate) upstream: Option<Upstream>,
-    /// Whether it surely streams from nobody: it was started or sealed without an upstream, and was given none since.
+    /// The server is certain not to stream: it was started or sealed without an upstream, and has got none
+    /// since.
     pub(crate) detached: bool,
-    /// The end of the local log, as shown by the seal.
+    /// The end of the local WAL, as measured without an upstream.
     pub(crate) end: Option<Position>,
     /// See [`ha::View::rewound_wal_end`].
     pub(crate) rewound_wal_end: Option<Lsn>,
-    /// Who may connect. It is set to `Open` before anybody can.
+    /// Whether clients may connect. A primary sets this to `Open` before the first client can.
     pub(crate) gate: Gate,
-    /// This agent process has closed the gate in this run and not opened it since, so no client from before can still
-    /// be connecting. A file that an earlier agent process left closed does not prove that.
+    /// This agent process has closed the gate in this run and not opened it since, so no client from before
+    /// can still be connecting. A file that an earlier agent process left closed does not prove that.
     pub(crate) closed_by_this_agent: bool,
     /// A shutdown was requested, so the last probe is out of date.
     pub(crate) stopping: bool,
-    /// The `synchronous_standby_names` that are proved to be in force.
+    /// The `synchronous_standby_names` that are verified to be in effect.
     pub(crate) names: Names,
     /// See [`ha::Primary::first_record`].
     pub(crate) first_record: Option<Lsn>,
@@ -38,17 +41,21 @@ pub(crate) struct ServerFacts {
     pub(crate) fence_xid: Option<u64>,
     /// Roles, passwords and database were provisioned in this run.
     pub(crate) provisioned: bool,
-    /// Members whose slot and role were made or seen in this run.
+    /// Members whose slot and role were created or found in this run.
     pub(crate) prepared: BTreeSet<Incarnation>,
-    /// Members whose slots were unused when last inspected, and held back VACUUM.
+    /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The members that remain, once the slots and roles of all others were dropped in this run.
+    /// The remaining members, once the slots and roles of all others have been dropped in this run.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
-    /// The least values that parameters of this standby may have (P19).
+    /// The minimum values of this standby's parameters (P19).
     pub(crate) floors: BTreeMap<String, u64>,
 }
 
 impl ServerFacts {
+    pub(crate) fn gate_state(&self) -> GateState {
+        if self.gate == Gate::Open { GateState::Open } else { GateState::Closed }
+    }
+
     fn of_run(run: u64) -> Self {
         Self {
             run,
@@ -82,23 +89,22 @@ impl Default for SharedServerFacts {
 }
 
 impl SharedServerFacts {
-    /// A copy of the facts.
     pub(crate) fn get(&self) -> ServerFacts {
         self.lock().clone()
     }
 
-    /// After a restart of the agent alone: takes the state of the gate from the `pg_hba.conf` of the running server.
+    /// Takes the state of the gate from `pg_hba.conf`, when the agent has restarted while PostgreSQL kept
+    /// running.
     pub(crate) fn adopt_running_server(&self, hba: &str) {
         let open = hba.lines().any(|line| line.trim() == "hostssl all all all scram-sha-256");
         self.update(|facts| facts.gate = if open { Gate::Open } else { Gate::Closed });
     }
 
-    /// Changes the facts.
     pub(crate) fn update(&self, change: impl FnOnce(&mut ServerFacts)) {
         change(&mut self.lock());
     }
 
-    /// Resets all facts: PostgreSQL is about to be started, or has ended.
+    /// Call this before PostgreSQL starts and after it has ended.
     pub(crate) fn reset(&self) {
         let mut facts = self.lock();
         *facts = ServerFacts::of_run(facts.run + 1);
@@ -115,7 +121,8 @@ impl SharedServerFacts {
     }
 }
 
-/// To be dropped when the stop has ended or was given up. The next probe shows the state of PostgreSQL then.
+/// Drop this when the stop has ended or was cancelled. The next probe then shows the real state of
+/// PostgreSQL.
 #[derive(Debug)]
 pub(crate) struct StoppingMark<'a>(&'a SharedServerFacts);
 
@@ -130,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stop_that_ends_or_is_given_up_leaves_the_next_look_to_tell() {
+    fn the_stopping_mark_ends_with_its_guard_or_its_run() {
         let server_facts = SharedServerFacts::default();
         let stopping = server_facts.mark_stopping();
         assert!(server_facts.get().stopping);

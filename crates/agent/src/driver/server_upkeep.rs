@@ -1,8 +1,8 @@
-//! Maintenance of the running PostgreSQL: new parameters and certificates, passwords, slots for the other members,
-//! restarts that were asked for, and the roles and databases that have a resource.
+//! Schedules the maintenance of the running PostgreSQL: new parameters and certificates, passwords, the
+//! peers' slots, requested restarts, and managed roles and databases.
 //!
-//! One task runs at a time, the most important first. Any act of the protocol replaces it, and none of them makes a
-//! standby a primary or the reverse.
+//! One task runs at a time, the most important first. More urgent acts preempt these tasks, and no task
+//! changes whether the server is a primary or a standby.
 
 use std::time::Duration;
 
@@ -11,33 +11,30 @@ use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, RecordView, Serv
 use super::act;
 use super::context::Context;
 use super::inspect::inspect_server;
-use super::parameters::GivenConfiguration;
+use super::parameters::LoadedConfiguration;
 use super::replication_slots;
 
-/// How often slots are maintained.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon the first checkpoint of a timeline is started again if it has failed.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// How soon passwords are applied again after a failure or another change.
 const PASSWORDS_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the server is inspected for what a user should know.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// The run of PostgreSQL, and when. A new run maintains its slots at once, because they may keep WAL that nobody
-    /// needs any more.
+    /// The run of PostgreSQL and the time. A new run maintains its slots at once, because they may retain WAL
+    /// that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// The run of PostgreSQL, and when.
+    /// The run of PostgreSQL and the time.
     checkpoint: Option<(u64, Instant)>,
 }
 
 impl UpkeepTimes {
-    /// Notes that this task starts, for this run of PostgreSQL.
     pub(crate) fn set_started(&mut self, due: Upkeep, run: u64, now: Instant) {
         match due {
             Upkeep::Checkpoint => self.checkpoint = Some((run, now)),
@@ -50,14 +47,13 @@ impl UpkeepTimes {
     }
 }
 
-/// A maintenance task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Upkeep {
-    /// Find the end of the log of a standby that streams from nobody.
+    /// Find the end of the WAL of a standby that has no upstream.
     EndOfLog,
-    /// Give the server the newest parameters and certificates.
+    /// Load the newest parameters and certificates.
     Configure,
-    /// Write the first checkpoint of a timeline: before that nobody can rewind to this primary (P22).
+    /// Write the first checkpoint of a timeline, without which no member can rewind to this primary (P22).
     Checkpoint,
     /// Apply Secrets that have changed, or were not compared with this run of PostgreSQL yet.
     Passwords,
@@ -65,18 +61,17 @@ pub(crate) enum Upkeep {
     Restart,
     /// Maintain the other members' slots.
     Slots,
-    /// Open the gate of a standby that the write route does not point to any more.
+    /// Open the gate of a standby to which `pgwrite` no longer points.
     Readers,
-    /// Close the gate of the named successor, so that its promotion need not wait for that.
+    /// Close the gate of the successor in a switchover, so that its promotion is faster.
     Succession,
-    /// Inspect the server for what a user should know.
+    /// Inspect the server for problems that the user should know about.
     Inspect,
-    /// Create the roles and databases that resources ask for.
+    /// Apply the PostgresRole and PostgresDatabase resources.
     Databases,
 }
 
 impl Upkeep {
-    /// Its name in logs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::EndOfLog => "end-of-log",
@@ -101,7 +96,8 @@ impl Upkeep {
     }
 }
 
-/// The most important task that is due. `is_rewind_source`: others may rewind to this primary.
+/// Returns the most important task that is due. `is_rewind_source` means that peers may rewind to this
+/// primary.
 pub(crate) fn next_upkeep(
     context: &Context,
     view: &View,
@@ -110,28 +106,26 @@ pub(crate) fn next_upkeep(
     now: Instant,
 ) -> Option<Upkeep> {
     let first = urgent_upkeep(context, view, is_rewind_source, times, now);
-    let regular = match &view.postgres {
+    let is_serving = match &view.postgres {
         Postgres::Primary(primary) => primary.gate == Gate::Open,
         Postgres::Standby(standby) => standby.answers && standby.streaming && standby.upstream.is_some(),
         _ => false,
     };
-    // An inspection compares the server with the configuration that it was given.
+    // An inspection compares the server with its configuration, so that must have been loaded in this run.
     let run = context.server_facts.get().run;
     let given = context.parameters.get().given.is_some_and(|given| given.run == run);
-    let due = regular && given && now.since(times.inspected) >= INSPECT_INTERVAL;
+    let due = is_serving && given && now.since(times.inspected) >= INSPECT_INTERVAL;
     let databases = || {
         let Postgres::Primary(primary) = &view.postgres else { return false };
-        let wanted = context
-            .cluster_config
-            .get()
-            .databases
-            .filter(|_| primary.provisioned && primary.gate == Gate::Open);
+        let serves = primary.provisioned && primary.gate == Gate::Open;
+        let wanted = context.cluster_config.get().databases.filter(|_| serves);
         wanted.is_some_and(|version| context.databases.is_due(run, &version, times.databases, now))
     };
     first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
 }
 
-/// Whether the record names this standby as the successor in a switchover. Then the leader is about to stop.
+/// Whether the record names this standby as the successor in a switchover. If so, the leader is about to
+/// stop.
 pub(crate) fn is_named_successor(view: &View) -> bool {
     let RecordView::Known { record, .. } = &view.record else { return false };
     let named = record.handover.as_ref().and_then(|handover| handover.to.as_ref());
@@ -164,15 +158,16 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // After the agent alone has restarted, the upstream is unknown until the protocol decides `Follow` again.
+            // After the agent alone has restarted, the upstream is unknown until the protocol decides
+            // `Follow` again.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
         _ => return None,
     };
-    let newest = GivenConfiguration {
+    let newest = LoadedConfiguration {
         run: facts.run,
-        wishes: state.newest(&wanted.postgres),
+        user_settings: state.newest(&wanted.postgres),
         tls_generation: known.tls_generation,
         hba_secret: known.hba_secret.clone(),
         retention: context.retention(),
@@ -180,30 +175,31 @@ fn urgent_upkeep(
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);
     }
-    // Restart one member at a time. Use the peers' announcements, because the operator's view lags behind them.
+    // Restart one member at a time. Use the peers' announcements, because the operator's view lags behind
+    // them.
     let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)
         })
     });
-    let asked = !wanted.paused
+    let restart_due = !wanted.paused
         && wanted.restart.contains(&view.member.name.0)
         && !state.pending_restart.is_empty()
         && others_serve;
-    let asked_for =
-        times.checkpoint.is_some_and(|(run, at)| run == facts.run && now.since(at) < CHECKPOINT_INTERVAL);
-    let looked_after =
-        times.slots.is_some_and(|(run, at)| run == facts.run && now.since(at) < SLOTS_INTERVAL);
-    let slots = (!looked_after).then_some(Upkeep::Slots);
+    let checkpoint_started = times
+        .checkpoint
+        .is_some_and(|(run, at)| run == facts.run && now.since(at) < CHECKPOINT_RETRY_INTERVAL);
+    let slots_fresh = times.slots.is_some_and(|(run, at)| run == facts.run && now.since(at) < SLOTS_INTERVAL);
+    let slots = (!slots_fresh).then_some(Upkeep::Slots);
     match &view.postgres {
         Postgres::Primary(primary)
-            if is_rewind_source && primary.control_timeline != primary.timeline && !asked_for =>
+            if is_rewind_source && primary.control_timeline != primary.timeline && !checkpoint_started =>
         {
             Some(Upkeep::Checkpoint)
         }
         // These tasks run only after the gate has opened, so that they do not delay clients.
         Postgres::Primary(primary) if primary.provisioned && primary.gate == Gate::Open => {
-            if asked {
+            if restart_due {
                 return Some(Upkeep::Restart);
             }
             let changed =
@@ -211,12 +207,7 @@ fn urgent_upkeep(
             let tried = times.passwords.is_some_and(|at| now.since(at) < PASSWORDS_INTERVAL);
             slots.or((changed && !tried).then_some(Upkeep::Passwords))
         }
-        Postgres::Standby(standby) if standby.streaming => {
-            if asked {
-                return Some(Upkeep::Restart);
-            }
-            slots
-        }
+        Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
         _ => None,
     }
 }
@@ -224,17 +215,18 @@ fn urgent_upkeep(
 pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result<()> {
     let _acting = context.begin_act();
     match due {
-        Upkeep::EndOfLog => act::find_end_of_log(context).await,
+        Upkeep::EndOfLog => act::seal::find_end_of_log(context).await.map(drop),
         Upkeep::Configure => act::configure::update_configuration(context).await,
         Upkeep::Checkpoint => {
             act::promote::start_first_checkpoint(context);
             Ok(())
         }
         Upkeep::Passwords => act::passwords::apply_secrets(context).await,
-        Upkeep::Restart => act::stop_for_restart(context).await,
+        // The next decision starts PostgreSQL again, in the role that the record assigns.
+        Upkeep::Restart => act::stop::stop_postgres(context, StopMode::Fast).await,
         Upkeep::Slots => replication_slots::maintain(context).await,
-        Upkeep::Readers => act::open_to_readers(context).await,
-        Upkeep::Succession => act::close_to_succeed(context).await,
+        Upkeep::Readers => act::gate::open_to_readers(context).await,
+        Upkeep::Succession => act::gate::close_for_switchover(context).await,
         Upkeep::Inspect => inspect_server(context).await,
         Upkeep::Databases => act::databases::apply_databases(context).await,
     }

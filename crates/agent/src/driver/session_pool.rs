@@ -1,8 +1,8 @@
-//! A pool of one PostgreSQL session, which the acts use one after the other.
+//! A pool of one PostgreSQL session, which the acts use one after another.
 //!
-//! A failover is a dozen short acts on each member, and a new session for each would cost the server a process and
-//! clients time. A session is never reused with another postmaster, nor after a statement on it has failed or was
-//! abandoned: then it is closed. What may take long, such as a checkpoint, opens a session of its own.
+//! A failover runs a dozen short acts on each member, and a new session for each would fork a backend and
+//! delay clients. The session is closed when the postmaster has changed, or after a statement has failed or
+//! was cancelled. Long operations, such as a checkpoint, open their own session.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,14 +11,14 @@ use std::time::Duration;
 use postgres::session::ConnectError;
 use postgres::{Layout, Session};
 
-/// Timeout of the connection and of each statement, at both ends.
-const BOUND: Duration = Duration::from_secs(5);
+/// Timeout for connecting and for each statement, on both the client and the server.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The idle session, with the process id of its postmaster.
 #[derive(Debug, Default)]
 pub(crate) struct SessionPool(Mutex<Option<(u32, Arc<Session>)>>);
 
-/// A session from the pool. Dropping it returns it, or closes it if it cannot be reused.
+/// Dropping this returns the session to the pool, or closes it if it cannot be reused.
 #[derive(Debug)]
 pub(crate) struct PooledSession<'a> {
     session: Arc<Session>,
@@ -27,7 +27,7 @@ pub(crate) struct PooledSession<'a> {
 }
 
 impl SessionPool {
-    /// The pooled session if it belongs to this postmaster, or a new one.
+    /// Returns the pooled session if it belongs to this postmaster, or else a new one.
     pub(crate) async fn session(
         &self,
         layout: &Layout,
@@ -37,7 +37,7 @@ impl SessionPool {
         let kept = kept.filter(|(of, session)| Some(*of) == postmaster && session.is_reusable());
         let session = match kept {
             Some((_, session)) => session,
-            None => Arc::new(Session::open(layout, BOUND).await?),
+            None => Arc::new(Session::open(layout, SESSION_TIMEOUT).await?),
         };
         Ok(PooledSession { session, postmaster, pool: self })
     }

@@ -1,6 +1,7 @@
-//! Creates the driver: the clients of the API server, the promise, the record, the watches, the probe.
+//! Creates the driver: the API clients, the promise store, the record client, the watches and the probe.
 //!
-//! A member that does not know what it has promised must not take part, so the start fails without a promise.
+//! The start fails if the promise cannot be read, because a member that does not know its seals must not take
+//! part in the protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,10 +49,9 @@ use crate::http::{Findings, StatusHandle};
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
 
-/// Timeout of a call while the API server answers in time.
-const CALL: Duration = Duration::from_secs(2);
-/// Upper limit of that timeout when the API server is slow.
-const LATE: Duration = Duration::from_secs(10);
+/// The timeout of an API call adapts between these limits, depending on how fast the API server answers.
+const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Driver {
     /// Starts all tasks of the driver except its main loop.
@@ -62,9 +62,10 @@ impl Driver {
         channel: Channel,
         status: StatusHandle,
     ) -> anyhow::Result<Self> {
-        let clients = Clients::build(api_server, LATE).await.context("reaching the API server")?;
-        let clients = clients.with_observer(api_server, LATE, Arc::new(status.clone()));
-        let calls = Calls::with_adaptive_timeout(clients.calls.clone(), CALL, LATE);
+        let clients =
+            Clients::build(api_server, MAX_CALL_TIMEOUT).await.context("reaching the API server")?;
+        let clients = clients.with_observer(api_server, MAX_CALL_TIMEOUT, Arc::new(status.clone()));
+        let calls = Calls::with_adaptive_timeout(clients.calls.clone(), MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT);
         let lease = api::names::lease(&config.cluster);
         let layout = Layout::new(&config.places.volume)
             .with_socket(&config.places.socket, api::names::ports::POSTGRES);

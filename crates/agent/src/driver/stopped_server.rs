@@ -1,28 +1,25 @@
-//! The state of a stopped PostgreSQL, read from its files.
+//! Reads the state of a stopped PostgreSQL from its files.
 //!
-//! Reading them runs two programs, so the result is cached until the files change: a start, a rewind and a clone all
-//! write the control file. A primary that stops cleanly is read before its last processes have ended, because its
-//! successor waits for the result. That is safe: after the shutdown checkpoint PostgreSQL does not write its control
-//! file any more.
-//!
-//! Must never cache the state of a server that may still write its control file.
+//! This runs `pg_controldata` and `pg_waldump`, so the result is cached until the control file changes, as it
+//! does in a start, a rewind or a clone. The state of a server that may still write its control file must
+//! never be cached.
 
 use std::time::Duration;
 
 use ha::{Bootstrap, Postgres, Stopped};
-use postgres::command::controldata::{self, ClusterState};
+use postgres::command::controldata::ClusterState;
 use postgres::command::waldump::WalReader;
 
 use super::context::Context;
-use super::stopped_server_cache::Fingerprint;
+use super::stopped_server_cache::DataDirectoryStamp;
 
-/// Timeout of each program.
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
+const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads the state: [`Postgres::Stopped`], [`Postgres::Absent`] or unknown. It is the server's state only if no
-/// process of it is left.
+/// Returns [`Postgres::Stopped`], [`Postgres::Absent`] or [`Postgres::Unknown`]. The result describes the
+/// server only if none of its processes is left.
 pub(super) async fn read(context: &Context) -> Postgres {
-    let files = Fingerprint::of(&context.layout, context.promise.get().bootstrap, context.acts_ended());
+    let files =
+        DataDirectoryStamp::of(&context.layout, context.promise.get().bootstrap, context.acts_ended());
     if let Some(known) = context.stopped_server_cache.known(&files) {
         return known;
     }
@@ -34,8 +31,9 @@ pub(super) async fn read(context: &Context) -> Postgres {
     seen
 }
 
-/// Whether the files stay as they are until a server is started on them or they are replaced. PostgreSQL does not
-/// write its control file after the checkpoint of a clean stop.
+/// Whether the result may be cached. A cleanly stopped primary is read before its last processes have exited,
+/// because its successor waits for the result. That is safe because PostgreSQL does not write its control
+/// file after the shutdown checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,
@@ -62,11 +60,11 @@ async fn read_uncached(context: &Context) -> Postgres {
 async fn read_files(context: &Context) -> anyhow::Result<Stopped> {
     let binaries = context.binaries()?;
     let data = context.layout.data();
-    let control = controldata::read(&binaries, &data, PROGRAM_TIMEOUT).await?;
+    let control = context.read_control_file(&binaries).await?;
     let was_standby = control.state.is_standby();
     let end = if control.state == ClusterState::ShutDown {
         let reader = WalReader::new(&binaries, &data, control.segment);
-        Some(reader.shutdown_end(&control, PROGRAM_TIMEOUT).await?)
+        Some(reader.shutdown_end(&control, WAL_READ_TIMEOUT).await?)
     } else {
         None
     };
@@ -80,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clean_stop_is_the_last_word_of_a_server_that_still_runs() {
+    fn only_a_clean_stop_is_cached_while_processes_remain() {
         let stopped = |clean| {
             Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: false, clean, end: None })
         };

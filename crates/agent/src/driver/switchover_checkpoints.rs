@@ -1,9 +1,9 @@
-//! Before a switchover the leader writes checkpoints, so that its stop is short.
+//! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
-//! With many dirty pages on a slow disk a checkpoint takes minutes. But once a switchover is announced, the successor
-//! closes its gate and the others expect the stop within seconds. So the protocol sees the request to leave only when
-//! little is left to write. This delays each request once, and only on a member that serves clients. Proved by the
-//! test below.
+//! With many dirty pages on a slow disk, a checkpoint takes minutes. But once a switchover is announced, the
+//! successor closes its gate and the peers expect the stop within seconds. So the request to leave is hidden
+//! from the protocol until little is left to write. Each request is delayed once, and only on a member that
+//! serves clients.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::act;
 use super::context::Context;
 
-/// The task that writes checkpoints for the present request, if there is one.
+/// The task that writes checkpoints for the current request, if there is one.
 #[derive(Debug, Default)]
 pub(super) struct SwitchoverCheckpoints(Option<JoinHandle<()>>);
 
@@ -52,7 +52,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_that_serves_leaves_after_its_checkpoints_and_others_at_once() {
-        let wished = |postgres: Postgres| {
+        let leaving_view = |postgres: Postgres| {
             let mut view = fixtures::view(fixtures::record(0, 1), postgres);
             view.terminating = true;
             view.settings.leaving.insert(view.member.name.clone());
@@ -64,22 +64,23 @@ mod tests {
                 assert_eq!(view.terminating, view.settings.is_leaving(&view.member.name));
                 view.terminating
             };
-        let serving = || wished(fixtures::primary(Gate::Open));
+        let serving = || leaving_view(fixtures::primary(Gate::Open));
         let none: fn() -> JoinHandle<()> = || unreachable!("nothing is to be written");
         let mut checkpoints = SwitchoverCheckpoints::default();
-        assert!(leaves(&mut checkpoints, wished(fixtures::standby(Some(1))), none));
-        assert!(leaves(&mut checkpoints, wished(fixtures::primary(Gate::Closed)), none));
+        assert!(leaves(&mut checkpoints, leaving_view(fixtures::standby(Some(1))), none));
+        assert!(leaves(&mut checkpoints, leaving_view(fixtures::primary(Gate::Closed)), none));
 
         assert!(!leaves(&mut checkpoints, serving(), || tokio::spawn(tokio::task::yield_now())));
-        assert!(leaves(&mut checkpoints, wished(Postgres::Starting), none), "it serves nobody any more");
+        assert!(
+            leaves(&mut checkpoints, leaving_view(Postgres::Starting), none),
+            "it no longer serves clients"
+        );
         while !leaves(&mut checkpoints, serving(), none) {
             tokio::task::yield_now().await;
         }
-        let nobody_wishes = fixtures::view(fixtures::record(0, 1), fixtures::primary(Gate::Open));
-        assert!(!leaves(&mut checkpoints, nobody_wishes, none));
-        assert!(
-            !leaves(&mut checkpoints, serving(), || tokio::spawn(std::future::pending())),
-            "another wish"
-        );
+        let no_request = fixtures::view(fixtures::record(0, 1), fixtures::primary(Gate::Open));
+        assert!(!leaves(&mut checkpoints, no_request, none));
+        let endless = || tokio::spawn(std::future::pending());
+        assert!(!leaves(&mut checkpoints, serving(), endless), "a new request is delayed again");
     }
 }

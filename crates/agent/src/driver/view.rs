@@ -1,9 +1,8 @@
-//! Everything this agent knows, gathered in one place for one decision.
+//! Gathers the view: everything that this agent knows, as the input of one decision.
 //!
-//! What was not observed stays unknown. This takes no time, because every part was observed by a task of its own and
-//! is only copied here.
+//! This never blocks, because other tasks have observed every part and it is only copied here. Values that
+//! were not observed stay unknown.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::{DurabilityMode, MemberSettings, WhenShort};
@@ -11,10 +10,10 @@ use ha::{MemberName, Postgres, Route, Settings, View};
 
 use crate::driver::context::Context;
 
-/// Asynchronous mode: how long a renewal gives authority (§1).
-const LEASE: Duration = Duration::from_secs(15);
+/// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 
-/// What only the main loop knows.
+/// The parts of the view that only the main loop knows.
 pub(crate) struct LoopState {
     pub(crate) postgres: Postgres,
     /// Where `pgwrite` points.
@@ -24,8 +23,8 @@ pub(crate) struct LoopState {
     pub(crate) terminating: bool,
 }
 
-/// Gathers the view. None before the cluster's settings were read, because nothing may be decided without them.
-pub(crate) fn gather(context: &Context, around: LoopState) -> Option<View> {
+/// Returns `None` until the cluster's settings have been read, because nothing may be decided without them.
+pub(crate) fn gather(context: &Context, loop_state: LoopState) -> Option<View> {
     let settings = context.cluster_config.get().settings?;
     Some(View {
         member: context.member(),
@@ -33,28 +32,22 @@ pub(crate) fn gather(context: &Context, around: LoopState) -> Option<View> {
         boot: context.postmaster.boot(),
         node: context.config.node_name.clone(),
         holds_volume_lock: context.postmaster.holds_lock(),
-        terminating: around.terminating,
+        terminating: loop_state.terminating,
         settings: protocol_settings(&settings),
         record: context.record.get().view().clone(),
         promise: context.promise.get(),
-        postgres: around.postgres,
+        postgres: loop_state.postgres,
         peers: context.channel.heard(),
-        route: around.route,
-        swapping: around.swapping,
-        promoting: around.promoting,
-        promotion_moved_at: context.act_progress.moved_at().filter(|_| around.promoting),
+        route: loop_state.route,
+        swapping: loop_state.swapping,
+        promoting: loop_state.promoting,
+        promotion_moved_at: context.act_progress.advanced_at().filter(|_| loop_state.promoting),
         rewound_wal_end: context.server_facts.get().rewound_wal_end,
     })
 }
 
-/// The settings that the protocol needs.
-pub(crate) fn protocol_settings(wanted: &MemberSettings) -> Settings {
-    let electable: BTreeSet<MemberName> = wanted
-        .members
-        .iter()
-        .filter(|(_, plan)| plan.electable)
-        .map(|(name, _)| MemberName(name.clone()))
-        .collect();
+fn protocol_settings(wanted: &MemberSettings) -> Settings {
+    let members = || wanted.members.iter().map(|(name, plan)| (MemberName(name.clone()), plan));
     Settings {
         mode: match wanted.durability.mode {
             DurabilityMode::Quorum => ha::DurabilityMode::Quorum,
@@ -69,13 +62,9 @@ pub(crate) fn protocol_settings(wanted: &MemberSettings) -> Settings {
         detection: Duration::from_millis(wanted.failover.detection_ms),
         fence: Duration::from_millis(wanted.failover.fence_ms),
         shrink_after: Duration::from_millis(wanted.failover.shrink_after_ms),
-        lease: LEASE,
-        priorities: wanted
-            .members
-            .iter()
-            .map(|(name, plan)| (MemberName(name.clone()), plan.priority))
-            .collect(),
-        electable,
+        lease: LEASE_DURATION,
+        priorities: members().map(|(name, plan)| (name, plan.priority)).collect(),
+        electable: members().filter(|(_, plan)| plan.electable).map(|(name, _)| name).collect(),
         leaving: wanted.handover_away.iter().map(|name| MemberName(name.clone())).collect(),
         paused: wanted.paused,
         forced: wanted.promote.as_ref().map(|promote| ha::Forced {

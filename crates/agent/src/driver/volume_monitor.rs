@@ -1,6 +1,6 @@
 //! Measures the member's volume, and warns before it is full.
 //!
-//! A task of its own measures it, because a disk that hangs must not delay the main loop.
+//! This runs in its own task, because a hanging disk must not delay the main loop.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -11,10 +11,8 @@ use postgres::volume::{VolumeSpace, VolumeUsage};
 use super::context::Context;
 use super::findings::update_findings;
 
-/// How often the volume is measured.
-const PERIOD: Duration = Duration::from_secs(10);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Starts the task that measures the volume and warns, for as long as the runtime lives.
 pub(crate) fn start(context: Arc<Context>) {
     tokio::spawn(async move {
         let mut warned = None;
@@ -25,14 +23,14 @@ pub(crate) fn start(context: Arc<Context>) {
             if let Some(space) = context.volume.space() {
                 warned = update_warning(&context, space, warned).await;
             }
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(MEASURE_INTERVAL).await;
         }
     });
 }
 
-/// Sets the warning when little space is left, and removes it when there is more. `warned` and the result are the
-/// free space that the present warning names. Each new text is an Event, so it changes only when that has halved or
-/// doubled.
+/// Sets the warning when little space is left, and removes it when there is enough again. `warned` and the
+/// result are the free space that the current warning states. Each new text sends an Event, so the text
+/// changes only when the free space has halved or doubled.
 async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u64>) -> Option<u64> {
     let reserve = context.retention().map_or(0, postgres::settings::WalRetention::reserve);
     if !is_short(space, reserve, warned.is_some()) {
@@ -55,8 +53,9 @@ async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u6
     Some(space.free)
 }
 
-/// Whether less than a tenth is free, or less than `reserve`, the WAL written between two removals. An existing warning
-/// stays until 25% more is free, because WAL grows and shrinks all the time.
+/// Whether less than a tenth is free, or less than `reserve`, the WAL that is written between two
+/// checkpoints. An existing warning stays until 25% more is free, because the WAL grows and shrinks all the
+/// time.
 fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     let least = (space.size / 10).max(reserve);
     space.free < if warned { least.saturating_add(least / 4) } else { least }
@@ -97,10 +96,7 @@ mod tests {
         assert!(short(100 * GIB, 9 * GIB, GIB, false));
         assert!(short(100 * GIB, 11 * GIB, GIB, true));
         assert!(!short(100 * GIB, 13 * GIB, GIB, true));
-        assert!(
-            short(GIB, 105 * MIB, 110 * MIB, false),
-            "a tenth, and less than is written until the next checkpoint"
-        );
+        assert!(short(GIB, 105 * MIB, 110 * MIB, false), "more than a tenth, but less than the reserve");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The signals that wake the main loop: everything that can change between two turns.
+//! The signals that wake the main loop: one for every input that can change between two iterations.
 //!
-//! No change is missed: a receiver remembers which value it has shown, so a change during a turn starts the next one
-//! at once.
+//! No change is missed, because each receiver remembers the last value that it has returned. A change during
+//! an iteration starts the next iteration at once.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,13 @@ use tokio::sync::watch;
 use super::cluster_config;
 use super::context::Context;
 use super::member_pods::MemberPods;
-use super::postgres_probe::{PostgresProbe, ProbeResult};
+use super::postgres_probe::{PostgresProbe, ProbedState};
 use super::record::{self, RecordClient};
 use crate::peers::Channel;
 use crate::postmaster::PostmasterState;
 
-/// One receiver for each source.
 pub(super) struct Wakeups {
-    probe: watch::Receiver<ProbeResult>,
+    probe: watch::Receiver<ProbedState>,
     record: watch::Receiver<record::KnownRecord>,
     cluster_config: watch::Receiver<cluster_config::ClusterConfig>,
     pods: watch::Receiver<BTreeMap<String, PodFacts>>,
@@ -52,8 +51,8 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any source has changed. A change of the Lease only requests a read of the record, unless that
-    /// version is already known.
+    /// Resolves when any source has changed. A change of the Lease only requests a read of the record, unless
+    /// that version is already known.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}
@@ -75,11 +74,11 @@ impl Wakeups {
 
     /// Resolves when a probe that began at this instant or later has ended.
     pub(super) async fn wait_for_probe_since(&mut self, at: ha::Instant) {
-        let _ = self.probe.wait_for(|look| look.probed_at >= at).await;
+        let _ = self.probe.wait_for(|result| result.probed_at >= at).await;
     }
 }
 
-/// Whether the watch shows the very version that was read last.
+/// Whether the watch shows exactly the version of the Lease that was read last.
 fn is_read_already(seen: &WatchState<Lease>, record: &RecordView) -> bool {
     let RecordView::Known { version, lease_uid, .. } = record else { return false };
     seen.objects.iter().flat_map(|objects| objects.values()).any(|lease| {
@@ -96,7 +95,7 @@ mod tests {
     use crate::driver::fixtures;
 
     #[test]
-    fn a_change_of_the_lease_is_read_unless_that_very_version_was() {
+    fn a_lease_event_causes_a_read_unless_its_version_is_known() {
         let view = fixtures::view(fixtures::record(0, 4), fixtures::standby(Some(0)));
         let RecordView::Known { version, lease_uid, .. } = &view.record else { unreachable!() };
         let seen = |uid: &str, version: &str| {
@@ -110,7 +109,7 @@ mod tests {
         };
         assert!(is_read_already(&seen(lease_uid, &version.0), &view.record));
         assert!(!is_read_already(&seen(lease_uid, "another"), &view.record));
-        assert!(!is_read_already(&seen("another", &version.0), &view.record), "made anew");
+        assert!(!is_read_already(&seen("another", &version.0), &view.record), "a recreated Lease");
         assert!(!is_read_already(&WatchState::default(), &view.record), "gone, or never seen");
         assert!(!is_read_already(&seen(lease_uid, &version.0), &RecordView::Missing));
     }

@@ -1,6 +1,6 @@
-//! Checkpoints before a planned stop, while clients are served.
+//! Writes checkpoints before a planned stop, while clients are still served.
 //!
-//! PostgreSQL serves nobody during the shutdown checkpoint. Earlier checkpoints leave less for that one to write.
+//! PostgreSQL serves no clients during the shutdown checkpoint. Earlier checkpoints leave it less to write.
 
 use std::time::Duration;
 
@@ -9,24 +9,23 @@ use postgres::checkpoint::{CheckpointError, checkpoint};
 use crate::clock;
 use crate::driver::context::Context;
 
-/// After a checkpoint as short as this the next one is short, too.
-const SHORT: Duration = Duration::from_secs(1);
-/// How long a checkpoint may go without writing anything.
-const STALLED: Duration = Duration::from_secs(60);
+/// If a checkpoint takes at most this long, the next one will be short, too.
+const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Writes checkpoints until one is short, or not much shorter than the one before: clients go on writing, and the
-/// disk cannot do better then.
+/// Writes checkpoints until one is short or takes more than half as long as the previous one. In the second
+/// case, clients dirty pages about as fast as the disk writes them, so further checkpoints would not help.
 pub(crate) async fn write_until_short(context: &Context) -> Result<(), CheckpointError> {
     let mut last = Duration::MAX;
     loop {
         let began = clock::now();
         checkpoint(
             &context.layout,
-            context.sample_server_work("writing a checkpoint before the stop", STALLED),
+            context.sample_server_work("writing a checkpoint before the stop", STALL_TIMEOUT),
         )
         .await?;
         let took = clock::now().since(began);
-        if took <= SHORT || took > last / 2 {
+        if took <= SHORT_CHECKPOINT || took > last / 2 {
             return Ok(());
         }
         last = took;

@@ -1,6 +1,8 @@
-//! `spec.bootstrap.restore.checks`: SQL that must hold in the restored database before anybody can connect.
+//! Runs `spec.bootstrap.restore.checks`: SQL conditions that the restored database must meet before clients
+//! may connect.
 //!
-//! It runs behind the closed gate of the first start, as the owner of the application's database (`postgres::checks`).
+//! The checks run during the first start, with the gate closed, as the owner of the application's database
+//! (`postgres::checks`).
 
 use std::time::Duration;
 
@@ -10,17 +12,14 @@ use postgres::process_work::ProcessWork;
 
 use super::init_sql::wait_until_outdated;
 use crate::driver::context::Context;
-use crate::driver::init_attempt::Attempt;
+use crate::driver::init_attempt::InitAttempt;
 
-/// Timeout of the connection.
-const CONNECT: Duration = Duration::from_secs(60);
-/// How long a check may go without progress.
-const STALLED: Duration = Duration::from_secs(900);
-/// Characters of a check that an error quotes.
-const QUOTED: usize = 200;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+const MAX_QUOTED_CHARS: usize = 200;
 
 /// Runs the checks in order. Aborts if another member has initialised the cluster or the spec has changed.
-pub(super) async fn run_checks(context: &Context, attempt: &Attempt) -> anyhow::Result<()> {
+pub(super) async fn run_checks(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
     let checks = attempt.settings.restore.as_ref().map(|restore| &restore.checks[..]).unwrap_or_default();
     if checks.is_empty() {
         return Ok(());
@@ -31,16 +30,16 @@ pub(super) async fn run_checks(context: &Context, attempt: &Attempt) -> anyhow::
     }
 }
 
-async fn run_all(context: &Context, attempt: &Attempt, checks: &[String]) -> anyhow::Result<()> {
+async fn run_all(context: &Context, attempt: &InitAttempt, checks: &[String]) -> anyhow::Result<()> {
     let init = &attempt.settings.init;
-    let session = CheckSession::open(&context.layout, &init.database, &init.owner, CONNECT).await;
+    let session = CheckSession::open(&context.layout, &init.database, &init.owner, CONNECT_TIMEOUT).await;
     let mut session = session.context("the restored data cannot be checked")?;
     let process = session.process();
     for sql in checks {
-        let sample = context.sample_work("checking the restored data", STALLED, move |postmaster| {
+        let sample = context.sample_work("checking the restored data", STALL_TIMEOUT, move |postmaster| {
             ProcessWork::of_session(postmaster, process)
         });
-        let quoted: String = sql.chars().take(QUOTED).collect();
+        let quoted: String = sql.chars().take(MAX_QUOTED_CHARS).collect();
         let checked = session.check(sql, sample).await;
         checked.with_context(|| format!("the restored data does not pass the check {quoted:?}"))?;
     }

@@ -1,8 +1,8 @@
-//! Copies the leader's data to an empty volume, or in place of a directory that cannot follow.
+//! Clones the leader's data onto an empty volume, or replaces a data directory that cannot follow the leader.
 //!
-//! A copy counts only when it is complete and of the recorded database. If the volume has room for both, the older
-//! directory stays until then, so that this member can start it again if the leader is lost meanwhile. WAL that the
-//! leader may lack is never removed but set aside (§4 step 10).
+//! A copy is installed only if it is complete and has the record's system identifier. If the volume has room
+//! for both, the old directory stays until then, so that this member can start it again if the leader is lost
+//! meanwhile. WAL that the leader may lack is set aside, never removed (§4 step 10).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,23 +19,21 @@ use super::clone_from_backup::find_source;
 use super::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::driver::context::Context;
 
-/// How long nothing may be copied. The whole copy may take a day.
-const STALLED: Duration = Duration::from_secs(300);
-/// Bound for reading the control file of the copy. It is long, so that a disk that is still busy with the copy does
-/// not make it worthless.
-const CONTROL: Duration = Duration::from_secs(600);
+/// A clone fails after this long without progress. The whole copy may take a day.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// This timeout is long because the disk may still be flushing the copy, and a timeout would discard the
+/// copy.
+pub(super) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The older directory stays beside the new copy if this part of the volume is free, in percent: most often both fit
-/// then.
-const HALF: u64 = 50;
+/// With this much of the volume free, the old directory and the new copy usually both fit.
+const FREE_PERCENT_FOR_TWO_COPIES: u64 = 50;
 
-/// Clones onto an empty volume.
 pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let empty = match context.promise.get().bootstrap {
         Bootstrap::Empty => true,
-        // It began to create the first directory and did not get that far.
+        // This member began to initialize the cluster but did not create the directory.
         Bootstrap::Unrecorded => !context.layout.has_data(),
         Bootstrap::Member => false,
     };
@@ -47,7 +45,8 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     install_copy(context, &record, identifier).await
 }
 
-/// Replaces the present directory by a new clone. `diverged`: the directory may hold WAL that the leader lacks.
+/// Replaces the data directory with a new clone. `diverged` means that the directory may hold WAL that the
+/// leader lacks.
 pub(super) async fn replace_by_clone(
     context: &Context,
     from: &Upstream,
@@ -55,14 +54,14 @@ pub(super) async fn replace_by_clone(
 ) -> anyhow::Result<()> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let mut record = ensure_replaceable(context, from).await?;
-    let has_room = free_percent(context)? >= HALF;
+    let has_room = free_percent(context)? >= FREE_PERCENT_FOR_TWO_COPIES;
     if !has_room {
         remove_before_clone(context, &record, diverged).await?;
     }
     match fetch_copy(context, &record, from).await {
         Err(error) if has_room && lacks_space(&error) => {
             tracing::info!(%error, "the volume has no room for two copies: the older one is removed first");
-            // The attempt may have taken hours, in which the leader may have been lost.
+            // The attempt may have taken hours, and the leader may have been lost meanwhile.
             record = ensure_replaceable(context, from).await?;
             remove_before_clone(context, &record, diverged).await?;
             fetch_copy(context, &record, from).await?;
@@ -74,21 +73,21 @@ pub(super) async fn replace_by_clone(
     install_copy(context, &record, identifier).await
 }
 
-/// Ensures, by a fresh read of the record, that the leader's data may replace this member's.
+/// Reads the record again and checks that the leader's data may replace this member's.
 async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_may_be_copied(context, from).await?;
     ensure!(!record.names(&context.member()), "the record names this member");
     Ok(record)
 }
 
-/// Removes the present directory before there is a new copy, unless commits rest on it: if the leader were lost
-/// meanwhile, too few members could be left to elect another one (S6).
+/// Removes the data directory before a new copy exists. Fails if commits depend on this directory, because
+/// too few members could be left for an election if the leader were lost during the clone (S6).
 async fn remove_before_clone(context: &Context, record: &Record, diverged: bool) -> anyhow::Result<()> {
     let (me, promise) = (context.member(), context.promise.get());
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
     ensure!(
         !is_copy || !record.electorates.iter().any(|electorate| electorate.members.contains(&me)),
-        "commits rest on this copy, and the volume has no room for a second one: raise spec.storage.size, or set \
+        "commits depend on this copy, and the volume has no room for a second one: raise spec.storage.size, or set \
          spec.durability.whenShort to continue until this member is back"
     );
     remove_present_directory(context, diverged).await
@@ -98,15 +97,14 @@ fn lacks_space(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(CloneError::lacks_space)
 }
 
-/// How much of the volume is free, in percent.
 fn free_percent(context: &Context) -> anyhow::Result<u64> {
     let volume =
         rustix::fs::statvfs(context.layout.volume()).context("asking for the space on the volume")?;
     Ok(volume.f_bavail.saturating_mul(100) / volume.f_blocks.max(1))
 }
 
-/// Removes the present directory, or sets it aside. The promise says so first: after a crash here the directory is
-/// never started again, and the member clones.
+/// Removes the data directory, or sets it aside. The promise is marked first, so that after a crash the
+/// member clones again instead of starting a half-removed directory.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
     context.promise.update(|promise| promise.rewinding = true).await?;
     if diverged {
@@ -120,14 +118,14 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
     Ok(())
 }
 
-/// Makes a copy beside the place of this member's directory, from a backup or from the leader. If the one fails, the
-/// other is tried.
+/// Copies a backup or the leader's data into `unfinished_data`. If one source fails, tries the other.
 async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // If this member needs another clone, the first one may have been too far behind to catch up.
-    if source.is_preferred && !context.archiving.has_cloned.swap(true, Ordering::Relaxed) {
+    // Prefer the backup only once. If another clone is needed, the backup may have been too old to catch up
+    // from.
+    if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
         } else {
@@ -144,22 +142,24 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     let incarnation = context.promise.get().incarnation;
     let note = |done, total| context.act_progress.note("cloning", done, total);
     note(0, None);
-    let copied = fetch_clone(&binaries, &context.layout, &upstream, incarnation, STALLED, |progress| {
+    let copied = fetch_clone(&binaries, &context.layout, &upstream, incarnation, STALL_TIMEOUT, |progress| {
         note(progress.copied, Some(progress.total));
     });
     copied.await?;
     if context.archiving.is_installed() {
-        // The copying program calls every segment archived that it receives, whatever the leader has archived.
+        // `pg_basebackup` marks every segment that it receives as archived, even if the leader has not
+        // archived it.
         let data = context.layout.unfinished_data();
         tokio::task::spawn_blocking(move || archiver::remove_archived_marks(&data)).await??;
     }
     Ok(())
 }
 
-/// Reads the system identifier of the new copy, and refuses any database but the recorded one.
+/// Returns the system identifier of the new copy. Fails if the record has a different one.
 async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::Result<u64> {
     let binaries = context.binaries()?;
-    let control = controldata::read(&binaries, &context.layout.unfinished_data(), CONTROL).await?;
+    let control =
+        controldata::read(&binaries, &context.layout.unfinished_data(), COPY_CONTROL_FILE_TIMEOUT).await?;
     let identifier = control.system_identifier;
     ensure!(
         record.system_identifier.is_none_or(|recorded| recorded == identifier),
@@ -168,7 +168,7 @@ async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::
     Ok(identifier)
 }
 
-/// Moves the new copy to its final place and promises it. From then on it counts.
+/// Renames the new copy to the data directory and notes in the promise that the copy is complete.
 async fn install_copy(context: &Context, record: &Record, identifier: u64) -> anyhow::Result<()> {
     install_clone(&context.layout).await?;
     let (me, boot, record) = (context.member(), context.postmaster.boot(), record.clone());
@@ -176,14 +176,14 @@ async fn install_copy(context: &Context, record: &Record, identifier: u64) -> an
     Ok(())
 }
 
-/// Changes the promise for a complete copy: its content is that of this record's leader.
+/// Updates the promise for a complete copy of the leader that `record` names.
 fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &MemberId, boot: Boot) {
     promise.bootstrap = Bootstrap::Member;
     promise.system_identifier = Some(identifier);
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // `keep` never replaces a newer record: a copy takes hours, and a newer one than at its beginning may have been
-    // stored meanwhile.
+    // A copy takes hours, so a newer record may have been stored meanwhile. `keep` never replaces a newer
+    // one.
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
     promise.rewinding = false;
@@ -194,11 +194,11 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
 mod tests {
     use ha::{Epoch, Incarnation, Timeline};
 
-    use super::super::super::fixtures::{id, record};
     use super::*;
+    use crate::driver::fixtures::{id, record};
 
     #[test]
-    fn a_clone_is_a_member_and_takes_no_newer_record_of_its_epoch_back() {
+    fn a_finished_clone_is_a_member_and_keeps_a_newer_record() {
         let begun_with = Record { timeline: Timeline(2), generation: 6, ..record(1, 4) };
         let newer = Record { generation: begun_with.generation + 1, ..begun_with.clone() };
         let mut promise = Promise::new(Incarnation(0), "cluster");

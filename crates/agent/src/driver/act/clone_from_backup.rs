@@ -1,7 +1,8 @@
-//! Copies a backup and the WAL after it from a repository, in place of a copy of the leader.
+//! Clones a member from a backup and the archived WAL instead of from the leader.
 //!
-//! That spares the leader, runs in parallel, and also works when the leader's files cannot be read. Standbys have no
-//! `restore_command` (P17), so all WAL is fetched beforehand. The result is like the directory of a standby that lags.
+//! This puts no load on the leader, runs in parallel, and also works when the leader's files cannot be read.
+//! Standbys have no `restore_command`, so all WAL is fetched beforehand (P17). The result looks like the data
+//! directory of a lagging standby.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
@@ -15,31 +16,31 @@ use postgres::stall::{Sample, run_unless_stalled};
 use postgres::timeline_history::{self, History};
 use postgres::wal::SegmentSize;
 
+use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::driver::archiving::{is_abandoned, open};
 use crate::driver::context::Context;
 
-/// The disk may still be busy with the copy when its control file is read.
-const CONTROL: Duration = Duration::from_secs(600);
-/// A copy fails when it has written nothing for this long.
-const STALLED: Duration = Duration::from_secs(600);
-/// A repository that does not answer must not delay the clone of the leader for long.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Replaying a byte of WAL is assumed to take as long as copying so many bytes of the database.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// This timeout is short, so that an unresponsive repository does not delay cloning from the leader.
+const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// So little WAL does not matter for the choice.
-const LITTLE_WAL: u64 = 256 << 20;
+/// Up to this much WAL to replay does not count against a backup.
+const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
-pub(super) struct Source {
+pub(super) struct CloneSource {
     repository: PgBackRest,
     backup: Backup,
-    /// Whether it is tried before the leader: the database is large, and little was written since the backup.
+    /// Whether to try the backup before the leader: the database is large, and little was written since the
+    /// backup.
     pub(super) is_preferred: bool,
 }
 
-/// Finds the last intact backup in the first repository that has a suitable one.
-pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstream) -> Option<Source> {
-    // An election relies on such a member to have all that it once acknowledged, and the archive may be older (I4).
+/// Finds the newest intact backup in the first repository that has a suitable one.
+pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstream) -> Option<CloneSource> {
+    // An election relies on the members of an electorate to have all WAL that they once acknowledged, and the
+    // archive may end earlier (I4).
     let me = context.member();
     if record.electorates.iter().any(|electorate| electorate.leader == me || electorate.members.contains(&me))
     {
@@ -47,7 +48,7 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
     }
     let settings = context.settings().ok()?;
     let wanted = settings.backup.as_ref()?;
-    let (written, gaps) = (written_by(context, from)?, context.archiving.gaps().clone());
+    let (written, gaps) = (leader_position(context, from)?, context.archiving.gaps().clone());
     let room = free_bytes(context).ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
     for repository in wanted.written() {
         if gaps.contains_key(&repository.name) {
@@ -60,20 +61,22 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
                 repository.info().await.ok()?.backup.into_iter().rfind(|it| it.error != Some(true))?;
             Some((repository, backup))
         };
-        let Ok(Some((repository, backup))) = tokio::time::timeout(ANSWER, read).await else { continue };
+        let Ok(Some((repository, backup))) = tokio::time::timeout(REPOSITORY_TIMEOUT, read).await else {
+            continue;
+        };
         let (size, wal) =
             (backup.info.size, written.0.saturating_sub(backup.lsn.start.parse::<Lsn>().ok()?.0));
-        // Replay may write as much again as the WAL holds.
+        // Replay may write as many bytes as the WAL contains, so the WAL counts twice.
         if size + 2 * wal <= room {
-            let is_preferred =
-                size >= wanted.clone_from_size().as_bytes() && wal <= LITTLE_WAL.max(size / REPLAY_COST);
-            return Some(Source { repository, backup, is_preferred });
+            let is_preferred = size >= wanted.clone_from_size().as_bytes()
+                && wal <= NEGLIGIBLE_WAL_BYTES.max(size / REPLAY_COST);
+            return Some(CloneSource { repository, backup, is_preferred });
         }
     }
     None
 }
 
-fn written_by(context: &Context, leader: &Upstream) -> Option<Lsn> {
+fn leader_position(context: &Context, leader: &Upstream) -> Option<Lsn> {
     context.channel.heard().get(&leader.member.name)?.announcement.flushed
 }
 
@@ -82,7 +85,7 @@ fn free_bytes(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
-/// Copies a backup beside the place of the data directory. Reports the progress as `what`, and fails if it stalls.
+/// Restores a backup into `unfinished_data`, and fails if that stalls. `what` labels the progress reports.
 pub(super) async fn restore_files(
     context: &Context,
     repository: &PgBackRest,
@@ -100,14 +103,14 @@ pub(super) async fn restore_files(
     let sample = || {
         let free = free_bytes(context).ok();
         context.act_progress.note(what, free.map_or(0, |free| before.saturating_sub(free)), None);
-        Sample { position: free, patience: STALLED }
+        Sample { position: free, patience: STALL_TIMEOUT }
     };
     let copied = run_unless_stalled(repository.restore(backup, timeline, &fresh), sample).await;
-    Ok(copied.context("the backup is not copied")??)
+    Ok(copied.context("copying the backup has stalled")??)
 }
 
-impl Source {
-    /// Returns whether there is a complete copy now. An incomplete one is removed, so that it takes no space.
+impl CloneSource {
+    /// Returns whether the copy succeeded. An incomplete copy is removed to free its space.
     pub(super) async fn try_fetch(
         &self,
         context: &Context,
@@ -121,7 +124,7 @@ impl Source {
         Ok(false)
     }
 
-    /// Fails unless the leader still has the WAL that follows the copy.
+    /// Copies the backup and its WAL. Fails unless the leader still has the WAL that follows the copy.
     async fn fetch(&self, context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
         restore_files(
             context,
@@ -132,7 +135,7 @@ impl Source {
         )
         .await?;
         let data = context.layout.unfinished_data();
-        let size = controldata::read(&context.binaries()?, &data, CONTROL).await?.segment;
+        let size = controldata::read(&context.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
         let end = self.fetch_wal(context, from, record.timeline, size).await?;
         let begins = context.channel.heard().get(&from.member.name).and_then(|it| it.announcement.wal_begins);
         // The last record may be incomplete, so the standby may need the last segment again.
@@ -150,8 +153,8 @@ impl Source {
         Ok(())
     }
 
-    /// Fetches the WAL from the beginning of the backup up to the leader's position or the end of the archive. Returns
-    /// where it ends.
+    /// Fetches the WAL from the start of the backup up to the leader's position or the end of the archive.
+    /// Returns the end of the fetched WAL.
     async fn fetch_wal(
         &self,
         context: &Context,
@@ -160,9 +163,10 @@ impl Source {
         size: SegmentSize,
     ) -> anyhow::Result<Lsn> {
         let data = context.layout.unfinished_data();
-        let mut written = written_by(context, leader).context("the leader does not answer")?;
+        let mut written =
+            leader_position(context, leader).context("the leader has not announced its WAL position")?;
         let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
-        let (first_timeline, first) = first.context("the backup names no WAL")?;
+        let (first_timeline, first) = first.context("the backup does not name its first WAL segment")?;
         // PostgreSQL finds the newest timeline only if no history file before it is missing (B2).
         for number in first_timeline.0.max(2)..=timeline.0 {
             let file = timeline_history::file_name(Timeline(number));
@@ -176,11 +180,12 @@ impl Source {
         let begin = first * size.bytes();
         let mut end = Lsn(begin);
         loop {
-            // The segment in which a timeline begins has a copy of what came before in it.
+            // The first segment of a timeline also contains the parent timeline's WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Read the leader's position again, because it may have removed the WAL at its earlier position by now.
-            written = written_by(context, leader).unwrap_or(written);
+            // Read the leader's position again, because it may have removed the WAL at its earlier position
+            // by now.
+            written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);
             }

@@ -1,8 +1,10 @@
-//! The leader creates the roles and databases that resources ask for, and reports the result of each.
+//! Creates and drops the roles and databases of PostgresRole and PostgresDatabase resources on the leader,
+//! and reports the result for each.
 //!
-//! The operator renders them into one Secret, which is read only when the settings say that there is one. This runs
-//! after the gate has opened and after every other maintenance task, so that no client waits for it. It may be
-//! dropped at any await: the next attempt completes what is half done (`postgres::databases`).
+//! The operator renders these resources into one Secret, which is read only if the settings say that it
+//! exists. This task runs after the gate has opened and after all other maintenance, so that no client waits
+//! for it. It may be cancelled at any await, because the next attempt completes half-done work
+//! (`postgres::databases`).
 
 use std::time::Duration;
 
@@ -22,24 +24,24 @@ use crate::clock;
 use crate::driver::context::Context;
 use crate::driver::managed_databases::WantedObject;
 
-/// CREATE DATABASE copies a template.
-const BOUND: Duration = Duration::from_secs(60);
-/// After this long the rest waits for the next attempt, because other maintenance cannot start meanwhile.
-const LONGEST: Duration = Duration::from_secs(10);
+/// This timeout is long because `CREATE DATABASE` copies a template.
+const SQL_TIMEOUT: Duration = Duration::from_secs(60);
+/// An attempt blocks all other maintenance, so after this long the remaining objects wait for the next
+/// attempt.
+const MAX_ATTEMPT_DURATION: Duration = Duration::from_secs(10);
 
-/// Creates and drops the wanted roles and databases until the time limit is reached.
 pub(in crate::driver) async fn apply_databases(context: &Context) -> anyhow::Result<()> {
     let run = context.server_facts.get().run;
     let Some(version) = context.cluster_config.get().databases else { return Ok(()) };
     let wanted = read_wanted(context).await?;
     let mut session = ReusedSession { context, open: None };
     let (began, mut tried, mut left) = (clock::now(), Vec::new(), Vec::new());
-    for wish in context.databases.in_order(&wanted) {
-        if clock::now().since(began) >= LONGEST {
-            left.push(wish.mark());
+    for object in context.databases.in_order(&wanted) {
+        if clock::now().since(began) >= MAX_ATTEMPT_DURATION {
+            left.push(object.mark());
             continue;
         }
-        tried.push(match wish {
+        tried.push(match object {
             WantedObject::Role(role) => ensure_wanted_role(&mut session, role).await?,
             WantedObject::Database(database) => ensure_wanted_database(&mut session, database).await?,
         });
@@ -77,22 +79,22 @@ async fn ensure_wanted_database(
     let contents = contents_of(database);
     if applied.error.is_none() && (given || !contents.is_empty()) {
         let made = ensure_database_contents(session.context, database, &contents).await;
-        applied.error = made.err().map(|error| limited_text(&error));
+        applied.error = made.err().map(|error| truncated_error(&error));
     }
     Ok(applied)
 }
 
-/// Uses a session of its own and closes it: it is the only session in a database whose owner is not trusted.
+/// Opens a separate session and closes it right away, because the owner of this database is not trusted.
 async fn ensure_database_contents(
     context: &Context,
     database: &WantedDatabase,
     contents: &DatabaseContents,
 ) -> anyhow::Result<()> {
-    let session = Session::open_database(&context.layout, &database.name, BOUND).await?;
+    let session = Session::open_database(&context.layout, &database.name, SQL_TIMEOUT).await?;
     Ok(ensure_contents(&session, &database.mark.uid, &database.name, contents).await?)
 }
 
-fn limited_text(error: &anyhow::Error) -> String {
+fn truncated_error(error: &anyhow::Error) -> String {
     format!("{error:#}").chars().take(Applied::ERROR).collect()
 }
 
@@ -111,7 +113,7 @@ async fn read_wanted(context: &Context) -> anyhow::Result<WantedObjects> {
     Ok(wanted)
 }
 
-/// One session for everything, until a statement on it fails.
+/// A session that is opened on first use, and opened again after a statement has failed.
 struct ReusedSession<'a> {
     context: &'a Context,
     open: Option<Session>,
@@ -121,13 +123,13 @@ impl ReusedSession<'_> {
     async fn get(&mut self) -> anyhow::Result<&Session> {
         let session = match self.open.take().filter(Session::is_reusable) {
             Some(session) => session,
-            None => Session::open_database(&self.context.layout, SUPERUSER, BOUND).await?,
+            None => Session::open_database(&self.context.layout, SUPERUSER, SQL_TIMEOUT).await?,
         };
         Ok(self.open.insert(session))
     }
 
-    /// Reports a refusal by PostgreSQL, which the user of the resource has to correct. A lost connection says nothing
-    /// about the resource and ends the attempt.
+    /// Turns a refusal by PostgreSQL into a report, because the user has to correct the resource. A lost
+    /// connection says nothing about the resource, so it ends the attempt with an error.
     fn report_outcome<T>(&self, mark: &Mark, outcome: Result<T, DatabasesError>) -> anyhow::Result<Applied> {
         let Err(error) = outcome else { return Ok(applied(mark)) };
         if self.open.as_ref().is_none_or(Session::is_closed) {

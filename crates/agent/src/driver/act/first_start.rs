@@ -1,8 +1,8 @@
-//! The first start of a new data directory, before the record names it.
+//! Starts PostgreSQL for the first time on a new data directory, before the record names this member.
 //!
-//! This start reveals every part of the spec that PostgreSQL refuses: parameters, libraries, access rules, too much
-//! memory, role and database names, the user's SQL. The record still says that there is no data, so the user can
-//! correct all of it. Must never let a client in, nor leave a process running.
+//! This start reveals every part of the spec that PostgreSQL refuses: parameters, libraries, access rules,
+//! too much memory, role and database names, and the user's SQL. The record still says that there is no data,
+//! so the user can correct all of it. This start must never admit a client or leave a process running.
 
 use anyhow::{bail, ensure};
 use ha::{Names, StopMode};
@@ -12,16 +12,17 @@ use postgres::settings::GateState;
 
 use super::{checks, init_sql, provision, start, stop};
 use crate::driver::context::Context;
-use crate::driver::init_attempt::Attempt;
+use crate::driver::init_attempt::InitAttempt;
 use crate::driver::parameters::ValidationExtent;
 
-/// Starts PostgreSQL with a closed gate, creates roles and the database, runs the user's SQL and checks, then stops it.
+/// Starts PostgreSQL with a closed gate, creates roles and the database, runs the user's SQL and checks, then
+/// stops it.
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,
-    attempt: &Attempt,
+    attempt: &InitAttempt,
 ) -> anyhow::Result<()> {
-    let tried = try_out(context, binaries, attempt).await;
+    let tried = start_provision_and_stop(context, binaries, attempt).await;
     if tried.is_err() {
         context.postmaster.kill_all().await?;
         context.server_facts.reset();
@@ -29,23 +30,23 @@ pub(super) async fn first_start(
     tried
 }
 
-async fn try_out(context: &Context, binaries: &Binaries, attempt: &Attempt) -> anyhow::Result<()> {
+async fn start_provision_and_stop(
+    context: &Context,
+    binaries: &Binaries,
+    attempt: &InitAttempt,
+) -> anyhow::Result<()> {
     let wanted = context.settings()?.postgres.clone();
-    let (cluster_config, layout) = (&context.cluster_config, &context.layout);
-    let taken = context
-        .parameters
-        .check_and_accept(&wanted, cluster_config, binaries, layout, ValidationExtent::Libraries)
-        .await?;
-    ensure!(taken, refusal(context));
+    let accepted = context.check_parameters(&wanted, binaries, ValidationExtent::Libraries).await?;
+    ensure!(accepted, refusal_message(context));
     context.server_facts.reset();
     context.server_facts.update(|facts| facts.names = Names::Alone);
     start::write_configuration(context, None, &Names::Alone, GateState::Closed).await?;
     start::launch_postmaster(context, binaries).await?;
     start::wait_until_up(context).await?;
-    let refused = refused_access(context).await?;
+    let refused = find_hba_errors(context).await?;
     if !refused.is_empty() {
         context.parameters.refuse(&wanted, refused);
-        bail!(refusal(context));
+        bail!(refusal_message(context));
     }
     provision::provision(context).await?;
     init_sql::run_files(context, attempt).await?;
@@ -53,9 +54,9 @@ async fn try_out(context: &Context, binaries: &Binaries, attempt: &Attempt) -> a
     stop::stop_postgres(context, StopMode::Fast).await
 }
 
-/// Returns the errors in the user's `pg_hba.conf` lines. The server checks the file without loading it, because those
-/// lines would let clients in.
-async fn refused_access(context: &Context) -> anyhow::Result<Vec<String>> {
+/// Returns the errors in the user's `pg_hba.conf` lines. The server only parses the file, because reloading
+/// it would admit clients.
+async fn find_hba_errors(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;
     let problems = find_errors(&session).await;
@@ -63,8 +64,7 @@ async fn refused_access(context: &Context) -> anyhow::Result<Vec<String>> {
     Ok(problems?)
 }
 
-/// The refusal in PostgreSQL's words.
-fn refusal(context: &Context) -> String {
+fn refusal_message(context: &Context) -> String {
     let refused = context.parameters.get().refused.map(|(_, problems)| problems.join("; "));
     format!("PostgreSQL refuses spec.postgres: {}", refused.unwrap_or_default())
 }

@@ -1,7 +1,8 @@
-//! Makes a standby stream from the recorded leader.
+//! Makes a standby stream from the leader that the record names.
 //!
-//! Must never attach to another life of the leader than the one that was checked (I11, checked again after attaching),
-//! nor follow an epoch below its own seal, nor acknowledge anything before the promise names that epoch.
+//! The standby must never follow an epoch below its own seal, and must acknowledge nothing before the promise
+//! names that epoch. It must never attach to a leader that has restarted since it was checked, so the
+//! leader's boot is checked again after attaching (I11).
 
 use std::time::Duration;
 
@@ -14,29 +15,30 @@ use super::planted_history::remove_planted_history;
 use super::promises::promise_to_follow;
 use crate::driver::context::Context;
 
-/// Bound of a statement and of the reload.
-const BOUND: Duration = Duration::from_secs(5);
-/// How long to watch for the stream. If it does not begin, the next decisions handle that.
-const ATTACH: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(20);
-/// The stream gets this much time to begin before PostgreSQL is asked about it: clients may wait for the stream, and
-/// each question takes the server a process or its postmaster's attention.
-const QUIET: Duration = Duration::from_millis(250);
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the stream. If it does not start, later decisions handle that.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// PostgreSQL is not queried during this time, so that it can start the stream first. Clients may be waiting
+/// for the stream, and each query occupies the postmaster or a new backend.
+const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     remove_planted_history(context).await?;
     promise_to_follow(context, upstream).await?;
     let names = context.server_facts.get().names;
     let settings = context.configuration(Some(upstream), &names, GateState::Open)?;
-    // A new leader waits for this stream, so the server reloads at once, and is asked afterwards whether it has.
+    // A new leader waits for this stream, so reload at once and verify the reload afterwards.
     settings.write_protocol(&context.layout).await?;
     context.postmaster.reload()?;
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(VERIFY_DELAY).await;
     match context.session().await {
         Ok(session) => {
-            postgres::standby_mode::follow_upstream(&context.layout, &session, &settings, BOUND).await?;
+            postgres::standby_mode::follow_upstream(&context.layout, &session, &settings, SQL_TIMEOUT)
+                .await?;
         }
-        // It is not consistent yet and rejects connections. It may need this very upstream to become consistent.
+        // The standby rejects connections until it is consistent, and may need WAL from this upstream for
+        // that.
         Err(error) => {
             tracing::debug!(%error, "PostgreSQL rejects connections, so it is not asked whether it follows");
         }
@@ -44,12 +46,12 @@ pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
     verify_stream(context, upstream).await
 }
 
-/// Waits for the stream to begin, and checks again that it comes from the life of the leader that was meant (I11).
+/// Waits for the stream to start, then checks that the leader has not restarted meanwhile (I11).
 async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let mut prober = Prober::new(context.layout.clone());
-    let until = tokio::time::Instant::now() + ATTACH;
+    let until = tokio::time::Instant::now() + ATTACH_TIMEOUT;
     while tokio::time::Instant::now() < until {
-        if let Observation::Standby(seen) = prober.observe(BOUND).await
+        if let Observation::Standby(seen) = prober.observe(SQL_TIMEOUT).await
             && seen.streaming
         {
             ensure!(
@@ -60,7 +62,7 @@ async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result
             );
             break;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let heard = context.channel.heard();
     let other = heard
@@ -68,7 +70,7 @@ async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result
         .map(|peer| peer.announcement.boot)
         .filter(|boot| *boot != upstream.boot);
     if let Some(boot) = other {
-        // The next decision handles what was received from another life. The stream ends now.
+        // End the stream now. The next decision deals with any WAL that came from the restarted leader.
         let names = context.server_facts.get().names;
         context.configuration(None, &names, GateState::Open)?.write_protocol(&context.layout).await?;
         context.postmaster.reload()?;

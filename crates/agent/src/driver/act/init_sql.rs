@@ -1,9 +1,9 @@
-//! `spec.bootstrap.init.sql`: SQL of the user's that runs once, in the new cluster's application database.
+//! Runs `spec.bootstrap.init.sql`: the user's SQL, once, in the application database of a new cluster.
 //!
-//! It runs behind the closed gate of the first start, before the directory counts as complete. After a crash or an
-//! error the whole directory is created anew, so nothing runs twice on the same data. Each attempt reads the objects
-//! by name again, so the next one uses what was corrected. Must never log the text of a file. Proved by `tests` and
-//! `tests/agent`.
+//! The SQL runs during the first start, with the gate closed, before the data directory counts as complete.
+//! After a crash or an error the whole directory is created again, so nothing runs twice on the same data.
+//! Each attempt reads the ConfigMaps and Secrets again and so picks up corrections. The text of a file must
+//! never be logged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,13 +20,12 @@ use tokio::sync::watch;
 
 use crate::driver::cluster_config::ClusterConfig;
 use crate::driver::context::Context;
-use crate::driver::init_attempt::{Attempt, InitSql};
+use crate::driver::init_attempt::{InitAttempt, InitSql};
 use crate::driver::record::KnownRecord;
 
-/// Timeout of the connection.
-const CONNECT: Duration = Duration::from_secs(60);
-/// How long a statement may go without progress. It may be waiting to copy data from another server.
-const STALLED: Duration = Duration::from_secs(900);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// This timeout is long because a statement may be waiting for data from another server.
+const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Reads the files and rejects those that cannot run, before anything is created.
 pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
@@ -36,14 +35,14 @@ pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::
             (Some(at), None) => {
                 let map = context.calls.get::<ConfigMap>(&context.config.namespace, &at.name).await;
                 let map = map.with_context(|| format!("the ConfigMap {} cannot be read", at.name))?;
-                let text = map.map(|map| of_config_map(at, map));
-                (Source { kind: "ConfigMap", at }, text, Contents::Public)
+                let text = map.map(|map| text_in_config_map(at, map));
+                (SqlSource { kind: "ConfigMap", at }, text, Contents::Public)
             }
             (None, Some(at)) => {
                 let secret = context.calls.get::<Secret>(&context.config.namespace, &at.name).await;
                 let secret = secret.with_context(|| format!("the Secret {} cannot be read", at.name))?;
-                let text = secret.map(|secret| of_key(at, secret.data.unwrap_or_default()));
-                (Source { kind: "Secret", at }, text, Contents::Secret)
+                let text = secret.map(|secret| text_at_key(at, secret.data.unwrap_or_default()));
+                (SqlSource { kind: "Secret", at }, text, Contents::Secret)
             }
             _ => bail!("correct spec.bootstrap.init.sql: each file needs either configMap or secret"),
         };
@@ -53,7 +52,7 @@ pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::
 }
 
 /// Runs the files in order. Aborts if another member has initialised the cluster or the spec has changed.
-pub(super) async fn run_files(context: &Context, attempt: &Attempt) -> anyhow::Result<()> {
+pub(super) async fn run_files(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
     if attempt.sql.is_empty() {
         return Ok(());
     }
@@ -73,10 +72,10 @@ pub(super) async fn run_files(context: &Context, attempt: &Attempt) -> anyhow::R
 }
 
 async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::Result<()> {
-    let session = ScriptSession::open(&context.layout, database, CONNECT).await;
+    let session = ScriptSession::open(&context.layout, database, CONNECT_TIMEOUT).await;
     let session = session.with_context(|| format!("cannot run {}", file.source))?;
     let process = session.process();
-    let sample = context.sample_work("running bootstrap.init.sql", STALLED, move |postmaster| {
+    let sample = context.sample_work("running bootstrap.init.sql", STALL_TIMEOUT, move |postmaster| {
         ProcessWork::of_session(postmaster, process)
     });
     session.run(&file.script, sample).await.with_context(|| format!("correct {}", file.source))?;
@@ -84,44 +83,45 @@ async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::
     Ok(())
 }
 
-/// Resolves when this attempt is no longer needed, so that a long script does not block the member's next act.
-pub(super) async fn wait_until_outdated(context: &Context, attempt: &Attempt) -> &'static str {
+/// Resolves when this attempt is no longer needed, so that a long script does not block the member's next
+/// act.
+pub(super) async fn wait_until_outdated(context: &Context, attempt: &InitAttempt) -> &'static str {
     let (mut record, mut files) = (context.record.subscribe(), context.cluster_config.subscribe());
     let is_initialised =
         |state: &KnownRecord| state.record().is_some_and(|record| record.phase != Phase::Uninitialised);
-    let is_other =
+    let has_changed =
         |known: &ClusterConfig| known.settings.as_ref().is_some_and(|settings| !attempt.is_for(settings));
     tokio::select! {
         () = wait_until(&mut record, is_initialised) => "another member was faster",
-        () = wait_until(&mut files, is_other) => "the spec was changed meanwhile",
+        () = wait_until(&mut files, has_changed) => "the spec was changed meanwhile",
     }
 }
 
-/// Resolves when the condition holds; never if the sender is gone.
-async fn wait_until<T>(seen: &mut watch::Receiver<T>, is_so: impl Fn(&T) -> bool) {
-    if seen.wait_for(|value| is_so(value)).await.is_err() {
+/// Resolves when the condition holds. Never resolves if the sender is gone.
+async fn wait_until<T>(seen: &mut watch::Receiver<T>, condition: impl Fn(&T) -> bool) {
+    if seen.wait_for(|value| condition(value)).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
 /// A key of a ConfigMap or Secret, as error messages name it.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct SqlSource<'a> {
     kind: &'static str,
     at: &'a ObjectKey,
 }
 
-impl Source<'_> {
-    /// `text`: none when there is no such object.
+impl SqlSource<'_> {
+    /// `text` is `None` if the object does not exist.
     fn parse(self, text: Option<Result<String, Unreadable>>, contents: Contents) -> anyhow::Result<InitSql> {
         let Self { kind, at: ObjectKey { name, key } } = self;
         let source = format!("the {kind} {name}, key {key}");
         let text = match text {
             Some(Ok(text)) => text,
             None => bail!("there is no {kind} {name}, which spec.bootstrap.init.sql names: create it"),
-            Some(Err(Unreadable::NoKey { there })) => bail!(
+            Some(Err(Unreadable::NoKey { keys })) => bail!(
                 "the {kind} {name} has no key {key}, which spec.bootstrap.init.sql names; it has: {}",
-                there.join(", ")
+                keys.join(", ")
             ),
             Some(Err(Unreadable::NotText)) => bail!("correct {source}: it is no text in UTF-8"),
         };
@@ -130,23 +130,23 @@ impl Source<'_> {
     }
 }
 
-/// An object without the wanted text.
+/// Why an existing object does not provide the text.
 #[derive(Debug, PartialEq, Eq)]
 enum Unreadable {
-    NoKey { there: Vec<String> },
+    NoKey { keys: Vec<String> },
     NotText,
 }
 
 /// `kubectl create configmap --from-file` puts files that are not UTF-8 into `binaryData`.
-fn of_config_map(at: &ObjectKey, map: ConfigMap) -> Result<String, Unreadable> {
+fn text_in_config_map(at: &ObjectKey, map: ConfigMap) -> Result<String, Unreadable> {
     let texts = map.data.unwrap_or_default().into_iter().map(|(key, text)| (key, ByteString(text.into())));
-    of_key(at, map.binary_data.unwrap_or_default().into_iter().chain(texts).collect())
+    text_at_key(at, map.binary_data.unwrap_or_default().into_iter().chain(texts).collect())
 }
 
-fn of_key(at: &ObjectKey, mut data: BTreeMap<String, ByteString>) -> Result<String, Unreadable> {
+fn text_at_key(at: &ObjectKey, mut data: BTreeMap<String, ByteString>) -> Result<String, Unreadable> {
     match data.remove(&at.key) {
         Some(text) => String::from_utf8(text.0).map_err(|_| Unreadable::NotText),
-        None => Err(Unreadable::NoKey { there: data.into_keys().collect() }),
+        None => Err(Unreadable::NoKey { keys: data.into_keys().collect() }),
     }
 }
 
@@ -156,21 +156,21 @@ mod tests {
 
     fn parsed(key: &str, map: Option<serde_json::Value>) -> Result<InitSql, String> {
         let at = ObjectKey { name: "pg-init".to_owned(), key: key.to_owned() };
-        let map = map.map(|map| of_config_map(&at, serde_json::from_value(map).unwrap()));
-        Source { kind: "ConfigMap", at: &at }
+        let map = map.map(|map| text_in_config_map(&at, serde_json::from_value(map).unwrap()));
+        SqlSource { kind: "ConfigMap", at: &at }
             .parse(map, Contents::Public)
             .map_err(|error| format!("{error:#}"))
     }
 
     #[test]
-    fn what_is_missing_or_wrong_is_told_by_name() {
+    fn errors_name_the_missing_or_invalid_object_and_key() {
         let map = || {
             Some(serde_json::json!({
                 "data": {"a.sql": "SELECT 1;", "b.sql": "\n\\i a.sql"}, "binaryData": {"latin1.sql": "5A=="}
             }))
         };
         assert_eq!(parsed("a.sql", map()).unwrap().source, "the ConfigMap pg-init, key a.sql");
-        for (key, map, told) in [
+        for (key, map, message) in [
             ("a.sql", None, "there is no ConfigMap pg-init, which spec.bootstrap.init.sql names: create it"),
             (
                 "c.sql",
@@ -179,7 +179,7 @@ mod tests {
             ),
             ("latin1.sql", map(), "correct the ConfigMap pg-init, key latin1.sql: it is no text in UTF-8"),
         ] {
-            assert_eq!(parsed(key, map).unwrap_err(), told);
+            assert_eq!(parsed(key, map).unwrap_err(), message);
         }
         let psql = parsed("b.sql", map()).unwrap_err();
         assert!(

@@ -1,8 +1,10 @@
-//! Creates the first data directory of a cluster, and removes it again if another member was faster.
+//! Creates the first data directory of a cluster, and removes it again if another member initialized the
+//! cluster first.
 //!
-//! PostgreSQL starts on the directory once before it is recorded (`first_start.rs`). So mistakes in the spec show while
-//! there is no data, and the next attempt starts over with the corrected spec. Each attempt includes the user's SQL
-//! (`init_sql.rs`). Must never touch a directory that, according to the promise, was part of a recorded cluster (S6).
+//! PostgreSQL starts on the directory once before the record names this member (`first_start.rs`,
+//! `init_sql.rs`). Mistakes in the spec therefore show while there is no data, and the next attempt starts
+//! over with the corrected spec. This module must never touch a directory that the promise marks as part of a
+//! running cluster (S6).
 
 use std::time::Duration;
 
@@ -10,22 +12,19 @@ use anyhow::{Context as _, bail, ensure};
 use api::{Init, MemberSettings, SqlFile, names};
 use ha::{Bootstrap, MemberId, Phase, Record};
 use postgres::binaries::Binaries;
-use postgres::command::controldata;
 use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::durable;
 
 use super::{first_start, init_sql, restore};
 use crate::clock;
 use crate::driver::context::Context;
-use crate::driver::init_attempt::Attempt;
+use crate::driver::init_attempt::InitAttempt;
 
-/// initdb takes seconds; a slow disk may need minutes.
-const INITDB: Duration = Duration::from_secs(600);
-/// Timeout for reading the control file.
-const CONTROL: Duration = Duration::from_secs(10);
+/// initdb usually takes seconds, but may need minutes on a slow disk.
+const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Creates the first data directory on an empty volume. The promise says `Unrecorded` before the first file exists,
-/// and names the identifier once PostgreSQL has started on it.
+/// Creates the first data directory on an empty volume. The promise says `Unrecorded` before the first file
+/// exists, and gets the system identifier after the first start has succeeded.
 pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
     ensure!(record.phase == Phase::Uninitialised, "the cluster has been initialised already");
@@ -37,16 +36,16 @@ pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
             promise.bootstrap == Bootstrap::Unrecorded && promise.system_identifier.is_none(),
             "the volume holds data of unknown origin",
         );
-        // Left by an attempt that was interrupted. No client was ever served from it.
+        // An interrupted attempt left this directory. It never served a client.
         let leftover = context.layout.data();
         tokio::task::spawn_blocking(move || durable::remove_tree(&leftover)).await??;
     }
     ensure_secrets(context)?;
     let (settings, binaries) = (context.settings()?, context.binaries()?);
-    // A restored database has run them already.
+    // The original of a restored database has already run the init SQL.
     let files: &[SqlFile] = if settings.restore.is_some() { &[] } else { &settings.init.sql };
     let sql = init_sql::read_files(context, files).await?;
-    let attempt = Attempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret };
+    let attempt = InitAttempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret };
     if let Some(why) = context.failed_attempt.recent_error(&attempt, clock::now()) {
         bail!(why);
     }
@@ -73,7 +72,7 @@ fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
         (known.app.is_some(), names::app_secret(cluster)),
     ];
     let missing: Vec<String> =
-        secrets.into_iter().filter(|(there, _)| !there).map(|(_, name)| name).collect();
+        secrets.into_iter().filter(|(exists, _)| !exists).map(|(_, name)| name).collect();
     ensure!(missing.is_empty(), "missing or incomplete Secrets: {}", missing.join(", "));
     Ok(())
 }
@@ -81,7 +80,7 @@ fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
 /// Runs initdb or restores a backup, and starts the server for the first time. Returns the system identifier.
 async fn create_data_directory(
     context: &Context,
-    attempt: &Attempt,
+    attempt: &InitAttempt,
     binaries: &Binaries,
 ) -> anyhow::Result<u64> {
     let settings = &attempt.settings;
@@ -93,7 +92,7 @@ async fn create_data_directory(
         None => run_initdb(context, &settings.init, binaries).await?,
     }
     first_start::first_start(context, binaries, attempt).await?;
-    Ok(controldata::read(binaries, &context.layout.data(), CONTROL).await?.system_identifier)
+    Ok(context.read_control_file(binaries).await?.system_identifier)
 }
 
 async fn run_initdb(context: &Context, init: &Init, binaries: &Binaries) -> anyhow::Result<()> {
@@ -104,7 +103,7 @@ async fn run_initdb(context: &Context, init: &Init, binaries: &Binaries) -> anyh
         data_checksums: init.data_checksums,
         wal_segment_mib: Some(u16::try_from(init.wal_segment_size.as_bytes() >> 20)?),
     };
-    initdb.run(binaries, &context.layout, INITDB).await.context("correct spec.bootstrap.init")
+    initdb.run(binaries, &context.layout, INITDB_TIMEOUT).await.context("correct spec.bootstrap.init")
 }
 
 fn locale_provider(init: &Init) -> LocaleProvider {
@@ -115,19 +114,19 @@ fn locale_provider(init: &Init) -> LocaleProvider {
     }
 }
 
-/// Removes a directory that was never recorded.
+/// Removes a data directory that this member created but that never became the cluster's.
 pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let record = context.record.read_now().await.context("the record cannot be read")?;
     let promise = context.promise.get();
     ensure!(promise.bootstrap == Bootstrap::Unrecorded, "this volume may hold a recorded copy");
-    ensure!(record.phase == Phase::Running, "nobody else has initialised the cluster");
+    ensure!(record.phase == Phase::Running, "no other member has initialised the cluster");
     ensure!(!record.names(&context.member()), "the record names this member");
     let settings = context.settings()?;
     let is_same = record.system_identifier.is_some() && record.system_identifier == promise.system_identifier;
     ensure!(
         !is_same || is_spare_copy(&record, &context.member(), &settings),
-        "the record holds this very database"
+        "the record has the same system identifier as this directory"
     );
     let data = context.layout.data();
     tokio::task::spawn_blocking(move || durable::remove_tree(&data)).await??;
@@ -141,8 +140,8 @@ pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this directory is a spare restore on which no commit depends. Members that restore the same backup get the
-/// same system identifier, but only the leader's copy becomes the cluster.
+/// Whether this directory is a spare restore on which no commit depends. Members that restore the same backup
+/// get the same system identifier, but only the leader's copy becomes the cluster.
 fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> bool {
     wanted.restore.is_some() && !record.electorates.iter().any(|electorate| electorate.members.contains(me))
 }
@@ -151,19 +150,11 @@ fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> boo
 mod tests {
     use ha::Electorate;
 
-    use super::super::super::fixtures::{id, record};
     use super::*;
+    use crate::driver::fixtures::{id, record, settings};
 
     #[test]
-    fn of_two_copies_of_one_backup_the_one_that_lost_goes() {
-        let settings = |more: &str| {
-            let text = format!(
-                r#"{{"format": 1, "generation": 1, "version": 17,
-                    "cluster": {{"name": "pg", "namespace": "default", "uid": "u", "identity": "i"}},
-                    "services": {{"write": "w", "read": "r", "readMaxLagBytes": 0}} {more}}}"#
-            );
-            MemberSettings::from_json(&text).unwrap()
-        };
+    fn a_restored_copy_is_spare_unless_commits_depend_on_it() {
         let restored = settings(r#", "restore": {"repository": "main"}"#);
         let mut record = record(0, 4);
         record.electorates = vec![Electorate::new(id(0), [id(2)].into(), 1)];
@@ -173,6 +164,6 @@ mod tests {
             "initdb gives each database its own identifier"
         );
         record.electorates = vec![Electorate::new(id(0), [id(1), id(2)].into(), 1)];
-        assert!(!is_spare_copy(&record, &id(1), &restored), "commits rest on it");
+        assert!(!is_spare_copy(&record, &id(1), &restored), "commits depend on it");
     }
 }

@@ -1,7 +1,7 @@
-//! The leader applies changed Secrets, and reports passwords that were changed by SQL.
+//! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` distinguishes a changed Secret from a changed password. This runs after the gate has opened,
-//! so that clients do not wait for it. Messages must never contain a password.
+//! `postgres::passwords` tells these two cases apart. This task runs after the gate has opened, so that
+//! clients do not wait for it. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -15,21 +15,21 @@ use crate::driver::cluster_config::PasswordSecrets;
 use crate::driver::context::Context;
 use crate::driver::findings::update_findings;
 
-const BOUND: Duration = Duration::from_secs(5);
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Applies the Secrets that have changed, and reports passwords that still differ.
 pub(in crate::driver) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
     let run = context.server_facts.get().run;
     let owner = &context.settings()?.init.owner;
     let mut secrets = context.cluster_config.get().secrets().context("the Secrets were not read yet")?;
-    let session = Session::open(&context.layout, BOUND).await?;
+    let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     let mut changed = false;
     for (account, password) in accounts(owner, &secrets) {
         changed |= StoredPassword::read(&session, account).await?.differs_from_applied(password);
     }
     if changed {
-        // The watch may be late, and another leader may have applied a newer Secret already. So read both before
-        // anything is changed.
+        // The watch may lag, and another leader may already have applied a newer Secret. So read both Secrets
+        // from the API server before changing anything.
         secrets = context.cluster_config.read_secrets(&context.calls, &context.config).await?;
         for (account, password) in accounts(owner, &secrets) {
             if apply(&session, account, password).await? {
@@ -37,31 +37,31 @@ pub(in crate::driver) async fn apply_secrets(context: &Context) -> anyhow::Resul
             }
         }
     }
-    let differ = differences(context, &session).await?;
+    let differ = describe_password_differences(context, &session).await?;
     update_findings(context, |findings| findings.passwords_differ = differ);
     *context.compared_secrets.lock().unwrap_or_else(PoisonError::into_inner) = Some((run, secrets));
     Ok(())
 }
 
-/// Describes each Secret whose password does not log in: why, and what to do.
-pub(in crate::driver) async fn differences(
+/// Describes each Secret whose password does not work for logging in, with the cause and the remedy.
+pub(in crate::driver) async fn describe_password_differences(
     context: &Context,
     session: &Session,
 ) -> anyhow::Result<Option<String>> {
     let Some(secrets) = context.cluster_config.get().secrets() else { return Ok(None) };
     let owner = &context.settings()?.init.owner;
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     for (account, password) in accounts(owner, &secrets) {
         let stored = StoredPassword::read(session, account).await?;
-        // A changed Secret is about to be applied: nothing to report.
+        // The Secret has changed and is about to be applied, so there is nothing to report.
         if stored.differs_from_applied(password) {
             continue;
         }
         if let Some(difference) = stored.difference(password).await {
-            told.push(describe_difference(&context.config.cluster, account, difference));
+            messages.push(describe_difference(&context.config.cluster, account, difference));
         }
     }
-    Ok((!told.is_empty()).then(|| told.join("; ")))
+    Ok((!messages.is_empty()).then(|| messages.join("; ")))
 }
 
 fn accounts<'a>(owner: &'a str, secrets: &'a PasswordSecrets) -> [(Account<'a>, &'a str); 2] {
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_told_with_its_reason_and_what_to_do() {
+    fn a_difference_is_described_with_cause_and_remedy() {
         assert_eq!(
             describe_difference("pg", Account::Application("app"), Difference::Changed),
             "the password in the Secret pg-app does not log in as \"app\", because the role's password was changed by \

@@ -3,17 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ha::{Gate, Incarnation, MemberId};
+use ha::{Incarnation, MemberId};
 use postgres::gate::admit_members;
 use postgres::replication::slots::ensure_slots;
 use postgres::roles::{ensure_member_group, ensure_member_roles};
-use postgres::settings::GateState;
 
 use crate::driver::context::Context;
 
-const BOUND: Duration = Duration::from_secs(10);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates the missing roles and slots of these members.
 pub(super) async fn prepare_members(context: &Context, members: &BTreeSet<MemberId>) -> anyhow::Result<()> {
     let wanted: BTreeSet<Incarnation> = members.iter().map(|member| member.incarnation).collect();
     let session = context.session().await?;
@@ -22,8 +20,7 @@ pub(super) async fn prepare_members(context: &Context, members: &BTreeSet<Member
     ensure_slots(&session, &wanted).await?;
     context.server_facts.update(|facts| facts.prepared.extend(&wanted));
     let facts = context.server_facts.get();
-    let access = if facts.gate == Gate::Open { GateState::Open } else { GateState::Closed };
-    let settings = context.configuration(None, &facts.names, access)?;
-    admit_members(&context.layout, &session, &settings, BOUND).await?;
+    let settings = context.configuration(None, &facts.names, facts.gate_state())?;
+    admit_members(&context.layout, &session, &settings, RELOAD_TIMEOUT).await?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Updates of the promise that an act must make durable before anything depends on them (§2, I3).
+//! Updates of the promise file that an act must make durable before anything depends on them (§2, I3).
 
 use anyhow::ensure;
 use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
@@ -6,7 +6,7 @@ use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
 use super::record_checks::ensure_recorded_leader;
 use crate::driver::context::Context;
 
-/// Stores the won record in the promise and marks this boot as leader, before anything depends on that (§4 step 5, §2).
+/// Stores the won record in the promise and marks this boot as leader (§4 step 5, §2).
 pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyhow::Result<()> {
     let record = record.clone();
     context
@@ -23,17 +23,17 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
     Ok(())
 }
 
-/// Promises durably to acknowledge nothing of an epoch below `below`. `has_ended_its_lead`: this boot was the leader
-/// and has stopped leading.
+/// Promises durably to acknowledge nothing of an epoch below `below`. `has_stopped_leading` means that this
+/// boot was the leader and has stopped PostgreSQL cleanly.
 pub(super) async fn promise_seal(
     context: &Context,
     below: Epoch,
-    has_ended_its_lead: bool,
+    has_stopped_leading: bool,
 ) -> anyhow::Result<()> {
     let boot = context.postmaster.boot();
     let change = move |promise: &mut Promise| {
         promise.sealed_below = promise.sealed_below.max(below);
-        if let Some(led) = promise.led.as_mut().filter(|led| has_ended_its_lead && led.boot == boot) {
+        if let Some(led) = promise.led.as_mut().filter(|led| has_stopped_leading && led.boot == boot) {
             led.stopped = true;
         }
     };
@@ -42,7 +42,8 @@ pub(super) async fn promise_seal(
     Ok(())
 }
 
-/// Checks that this upstream may be followed, and stores that in the promise. Only then may the server stream.
+/// Checks that this upstream may be followed, and stores its epoch in the promise. The server must not stream
+/// before that.
 pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();
@@ -62,11 +63,11 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
     Ok(())
 }
 
-/// Changes the promise before anything is streamed from the leader of this record.
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // This may be an old record that somebody restored, with the same leader. `keep` never replaces a newer one.
+    // `record` may be an old version with the same leader, restored by a user. `keep` never replaces a newer
+    // one.
     promise.keep(record, me, boot);
 }
 
@@ -78,18 +79,18 @@ mod tests {
     use crate::driver::fixtures::{id, record};
 
     #[test]
-    fn whoever_follows_promises_the_epoch_and_takes_no_newer_record_of_it_back() {
-        let put_back = Record { timeline: Timeline(2), generation: 6, ..record(1, 4) };
-        let newer = Record { generation: put_back.generation + 1, ..put_back.clone() };
+    fn following_promises_the_epoch_and_keeps_a_newer_record() {
+        let restored = Record { timeline: Timeline(2), generation: 6, ..record(1, 4) };
+        let newer = Record { generation: restored.generation + 1, ..restored.clone() };
         let mut promise = Promise::new(Incarnation(0), "cluster");
         keep_followed_record(&mut promise, &newer, &id(0), Boot(0));
         assert_eq!((promise.last_epoch, promise.last_timeline), (Epoch(4), Timeline(2)));
         assert_eq!(promise.last_record.as_ref(), Some(&newer), "the first one is kept");
-        keep_followed_record(&mut promise, &put_back, &id(0), Boot(0));
+        keep_followed_record(&mut promise, &restored, &id(0), Boot(0));
         assert_eq!(promise.last_record.as_ref(), Some(&newer), "an older write of the same epoch");
         let later = Record { timeline: Timeline(2), ..record(2, 5) };
         keep_followed_record(&mut promise, &later, &id(0), Boot(0));
         assert_eq!((promise.last_epoch, promise.last_record.as_ref()), (Epoch(5), Some(&later)));
-        assert_eq!(promise.led, None, "another one leads");
+        assert_eq!(promise.led, None, "another member leads");
     }
 }

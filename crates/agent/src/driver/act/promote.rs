@@ -1,8 +1,8 @@
 //! Promotes a sealed standby behind a closed gate (§4 steps 6 and 7).
 //!
-//! Must never promote unless a fresh read of the record allows it just before, the won record is durable, the gate is
-//! closed, the names are in force, and PostgreSQL can only choose the recorded timeline (I11). A promotion that was
-//! interrupted is never repeated under the same record (P24).
+//! The promotion starts only when all of these hold: a fresh read of the record allows it, the won record is
+//! durable, the gate is closed, `synchronous_standby_names` is in effect, and PostgreSQL can choose only the
+//! timeline in the record (I11). An interrupted promotion is never repeated under the same record (P24).
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -25,11 +25,11 @@ use super::rejecting_standby;
 use crate::clock;
 use crate::driver::context::Context;
 
-/// Bound of a statement, a reload, the closing of the gate.
-const BOUND: Duration = Duration::from_secs(5);
-/// How long a promotion may do nothing. It takes 30–75 ms (P17), and longer with many unlogged tables or large
-/// segments on a slow disk.
-const STALLED: Duration = Duration::from_secs(30);
+/// Timeout for closing the gate, including its statements and the reload.
+const GATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a promotion may go without progress. It usually takes 30–75 ms, and longer with many unlogged
+/// tables or with large segments on a slow disk (P17).
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn promote(
     context: &Context,
@@ -44,7 +44,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // The swap itself has brought this record. It is read afresh just before the promotion.
+    // Use the record that the swap returned for now. It is read again just before the promotion.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;
@@ -53,39 +53,40 @@ pub(super) async fn promote(
         tokio::join!(keep_won_record(context, &record), close_gate(context, &session, &settings));
     kept?;
     closed?;
-    // The probe reports the closed gate, so that `pgwrite` can be pointed here.
+    // Let the probe report the closed gate, so that `pgwrite` can be pointed here.
     context.probe_now.notify_one();
     let closed = clock::now();
     plant_history(context, end, timeline).await?;
-    // This comes last: a slow disk may delay the steps above, and somebody else may have won meanwhile.
+    // Check this last, because a slow disk may delay the steps above and another member may have won
+    // meanwhile.
     ensure_still_won(context, fence).await?;
-    ensure!(context.server_facts.get().end == Some(end), "the log has moved");
+    ensure!(context.server_facts.get().end == Some(end), "the end of the WAL has changed since the seal");
     let prepared = clock::now();
     let promoting = async {
         postgres::promote::request_promotion(&session).await?;
-        let (promoted, replayed, provisioned, there) = tokio::join!(
+        let (promoted, replayed, provisioned, prepared_members) = tokio::join!(
             postgres::promote::wait_until_promoted(
                 &session,
                 timeline,
-                context.sample_server_work("promoting", STALLED)
+                context.sample_server_work("promoting", STALL_TIMEOUT)
             ),
             postgres::promote::has_replayed(&session, end.lsn),
             super::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
-        // What the standby has answered holds for the primary if the whole log was replayed before. Otherwise all of
-        // it is checked after the promotion.
-        let (provisioned, there) = if replayed.unwrap_or(false) {
-            (provisioned.unwrap_or_default(), there.unwrap_or_default())
+        // These queries ran during the promotion. Their results hold for the primary only if all WAL had been
+        // replayed. Otherwise later acts check again.
+        let (provisioned, prepared_members) = if replayed.unwrap_or(false) {
+            (provisioned.unwrap_or_default(), prepared_members.unwrap_or_default())
         } else {
             Default::default()
         };
-        Ok((promoted?, provisioned, there))
+        Ok((promoted?, provisioned, prepared_members))
     };
-    let (promoted, provisioned, there) = match Box::pin(promoting).await {
+    let (promoted, provisioned, prepared_members) = match Box::pin(promoting).await {
         // PostgreSQL has not begun to promote.
         Err(error @ (PromoteError::NotInRecovery | PromoteError::Refused)) => return Err(error.into()),
-        // It may be a primary already, or become one in a moment, on whatever timeline.
+        // The server may already be a primary, or become one in a moment, on an unverified timeline.
         Err(error) => {
             context.postmaster.kill_all().await?;
             return Err(error.into());
@@ -99,10 +100,10 @@ pub(super) async fn promote(
         facts.fence_xid = Some(promoted.fence_xid);
         facts.names = names;
         facts.provisioned = provisioned;
-        facts.prepared = there;
+        facts.prepared = prepared_members;
         facts.end = None;
     });
-    // The probe reports the new timeline, so that the standbys can follow.
+    // Let the probe report the new timeline, so that the standbys can follow.
     context.probe_now.notify_one();
     forget_planted_history(context, timeline).await?;
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
@@ -118,26 +119,28 @@ pub(super) async fn promote(
     Ok(())
 }
 
-/// Closes the gate and changes the names from one non-empty value to another, by one reload, before anybody can
-/// commit (I7).
+/// Closes the gate and sets `synchronous_standby_names` with one reload, before any client can commit. The
+/// setting changes from one non-empty value to another, so commits always wait for standbys (I7).
 async fn close_gate(context: &Context, session: &Session, settings: &Settings) -> anyhow::Result<()> {
-    let shut = context.server_facts.get().closed_by_this_agent;
+    let already_closed = context.server_facts.get().closed_by_this_agent;
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     settings.write_protocol(&context.layout).await?;
-    if shut {
-        // No client has got in since the gate was closed, so no session needs to be ended.
-        postgres::gate::keep_closed(&context.layout, session, settings, BOUND).await?;
+    if already_closed {
+        // No client has connected since the gate was closed, so no session needs to be terminated.
+        postgres::gate::keep_closed(&context.layout, session, settings, GATE_TIMEOUT).await?;
     } else {
-        postgres::gate::close(&context.layout, session, settings, BOUND).await?;
+        postgres::gate::close(&context.layout, session, settings, GATE_TIMEOUT).await?;
         context.server_facts.update(|facts| facts.gate = Gate::Closed);
     }
     Ok(())
 }
 
-/// Starts the first checkpoint of a new timeline. Without it nobody could rewind to this primary before PostgreSQL's
-/// next regular one, minutes later (P22). It must wait until clients are served, because its fsyncs compete with the
-/// flushes that the gate waits for. Nobody needs it earlier: nobody rewinds before the epoch is committed, unless it
-/// cannot be committed without those that must rewind (I12).
+/// Starts the first checkpoint of a new timeline. Without it, no member could rewind to this primary before
+/// the next regular checkpoint, minutes later (P22).
+///
+/// Call this only once clients are served, because its fsyncs compete with the WAL flushes that the gate
+/// waits for. The exception is an epoch that cannot be committed until other members have rewound. In all
+/// other cases, no member rewinds before the epoch is committed (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
@@ -145,7 +148,7 @@ pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     }
     let layout = context.layout.clone();
     *begun = Some(tokio::spawn(async move {
-        // Nobody waits for it, so there is no time limit.
+        // No task waits for this checkpoint, so it has no timeout.
         match checkpoint(&layout, Sample::unknown).await {
             Ok(()) => tracing::info!(data = %layout.data().display(), "the first checkpoint is done"),
             Err(error) => tracing::warn!(%error, "the first checkpoint after the promotion has failed"),
@@ -153,8 +156,8 @@ pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     }));
 }
 
-/// The members that need nothing more before clients are served: this standby had slots for them, their roles came
-/// with the log, and the gate admits them.
+/// Returns the members that can stream without further preparation: this standby has slots for them, their
+/// roles were replicated, and the gate admits them.
 async fn find_prepared_members(
     session: &Session,
     admitted: &BTreeSet<Incarnation>,

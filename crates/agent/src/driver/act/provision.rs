@@ -1,7 +1,8 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! Writes behind the closed gate count as part of the first WAL record: the quorum flushes them before any client sees
-//! them. Objects that a user has dropped are not created again. [`super::passwords`] applies later passwords (I13).
+//! Writes behind the closed gate advance `first_record`, so the quorum flushes them before any client sees
+//! them (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later
+//! passwords.
 
 use std::time::Duration;
 
@@ -15,18 +16,19 @@ use postgres::roles::{Application, ensure_application, ensure_member_group};
 use crate::driver::cluster_config::PasswordSecrets;
 use crate::driver::context::Context;
 
-/// CREATE DATABASE copies a template.
-const BOUND: Duration = Duration::from_secs(60);
+/// This timeout is long because `CREATE DATABASE` copies a template.
+const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the role and the database exist, or existed until a user dropped them. A promoted standby inherits them from
-/// its former primary. Secrets that have changed since are applied after the gate has opened.
+/// Whether the role and the database exist, or existed until a user dropped them. A promoted standby inherits
+/// them from its former primary. Secrets that have changed since are applied after the gate has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
-    const THERE: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
+    const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";
     let init = &context.settings()?.init;
-    let there: bool =
-        session.value("look for the application's database", THERE, &[&init.owner, &init.database]).await?;
-    Ok(there || StoredPassword::read(session, Account::Application(&init.owner)).await?.was_applied())
+    let exist: bool = session
+        .value("look for the application's database", BOTH_EXIST, &[&init.owner, &init.database])
+        .await?;
+    Ok(exist || StoredPassword::read(session, Account::Application(&init.owner)).await?.was_applied())
 }
 
 /// Creates the roles and the database, unless they were created before.
@@ -34,10 +36,10 @@ pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let PasswordSecrets { superuser, app } =
         context.cluster_config.get().secrets().context("the Secrets with the passwords were not read yet")?;
     let init = &context.settings()?.init;
-    let session = Session::open(&context.layout, BOUND).await?;
+    let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     ensure_member_group(&session).await?;
-    // Clients wait for the gate, and a library may refuse statements about passwords. So a cluster that has its
-    // database runs none of them here.
+    // Clients are waiting for the gate, and a preloaded library may refuse password statements. So skip these
+    // statements if the database already exists.
     if !is_provisioned(context, &session).await? {
         if !StoredPassword::read(&session, Account::Superuser).await?.was_applied() {
             apply(&session, Account::Superuser, &superuser.password).await?;

@@ -7,12 +7,11 @@ use ha::{Epoch, FenceToken, MemberId, Record, Upstream};
 
 use crate::driver::context::Context;
 
-/// Attempts at a fresh read, and the pause between them.
-const READ_TRIES: usize = 10;
-const READ_PAUSE: Duration = Duration::from_millis(200);
+const READ_ATTEMPTS: usize = 10;
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads the record again and checks that the token is still valid: this boot leads, in the token's epoch and on its
-/// timeline. Later changes by this leader, such as another electorate, do not matter.
+/// Reads the record again and checks that the fence token is still valid: this boot leads, in the token's
+/// epoch and on its timeline. Later changes by this leader, such as another electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
     ensure_won(context, fence, &record)?;
@@ -32,7 +31,7 @@ fn ensure_won(context: &Context, fence: &FenceToken, record: &Record) -> anyhow:
         leader.member() == context.member()
             && leader.boot == context.postmaster.boot()
             && leader.pod_uid == context.config.pod_uid,
-        "the record names {} in another life than this one",
+        "the record names {} with another boot or pod than this one",
         leader.name,
     );
     ensure!(record.epoch == fence.epoch(), "the record is at epoch {}, not {}", record.epoch, fence.epoch());
@@ -47,20 +46,20 @@ fn ensure_won(context: &Context, fence: &FenceToken, record: &Record) -> anyhow:
     Ok(())
 }
 
-/// Reads the record afresh, with retries: an act that fails here has used up its token.
+/// Reads the record from the API server. Retries, because an act that fails here has used up its fence token.
 async fn read_record(context: &Context) -> anyhow::Result<Record> {
-    for _ in 0..READ_TRIES {
+    for _ in 0..READ_ATTEMPTS {
         if let Some(record) = context.record.read_now().await {
             return Ok(record);
         }
-        tokio::time::sleep(READ_PAUSE).await;
+        tokio::time::sleep(READ_RETRY_INTERVAL).await;
     }
     bail!("the record cannot be read")
 }
 
-/// Reads the record afresh and ensures that it still names this leader in this epoch: before a rewind or a clone
-/// destroys local data. Following another leader needs no fresh read, so that a member can come back while the API
-/// server is away (decision 22).
+/// Reads the record again and checks that it still names this leader in this epoch. Call this before a rewind
+/// or a clone destroys local data. Merely following a leader needs no fresh read, so that a member can rejoin
+/// while the API server is unavailable (decision 22).
 pub(super) async fn ensure_still_leads(
     context: &Context,
     leader: &MemberId,
@@ -74,25 +73,23 @@ pub(super) async fn ensure_still_leads(
     Ok(record)
 }
 
-/// Checks that the leader's data may replace this member's. The record must still name the leader. The leader must
-/// announce that its control file shows its timeline, and that its epoch is either committed or cannot be committed
-/// until other members have rewound (I12, P22).
+/// Checks that the leader's data may replace this member's. The record must still name the leader. The leader
+/// must announce that its control file shows its timeline, and that its epoch is either committed or cannot
+/// be committed until other members have rewound (I12, P22).
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
-    let may = context
+    let is_rewind_source = context
         .channel
         .heard()
         .get(&from.member.name)
         .is_some_and(|peer| peer.announcement.boot == from.boot && peer.announcement.rewind_source);
-    ensure!(may, "{} does not announce that others may rewind to it", from.member);
+    ensure!(is_rewind_source, "{} does not announce that others may rewind to it", from.member);
     Ok(record)
 }
 
-/// Checks that the record names this leader with the same boot and epoch.
+/// Checks that the last known record names this leader with the same boot and epoch.
 pub(super) fn ensure_recorded_leader(context: &Context, upstream: &Upstream) -> anyhow::Result<Record> {
-    let state = context.record.get();
-    let record = state.record().cloned().or_else(|| context.promise.get().last_record);
-    let record = record.context("no record is known")?;
+    let record = context.last_known_record().context("no record is known")?;
     let leader = record.leader.as_ref().context("the record names no leader")?;
     ensure!(
         leader.member() == upstream.member && leader.boot == upstream.boot && record.epoch == upstream.epoch,

@@ -1,7 +1,7 @@
-//! The first data directory of a cluster that is made from the backups of another.
+//! Creates the first data directory of a cluster from the backups of another cluster.
 //!
-//! A backup is copied, and a server behind a closed gate replays what was archived since. It ends as the first primary of a
-//! cluster of its own, on a new timeline.
+//! A backup is copied, and a server with a closed gate replays the WAL that was archived since. The server
+//! then becomes the first primary of the new cluster, on a new timeline.
 
 mod plan;
 mod recovery;
@@ -24,16 +24,16 @@ use crate::clock;
 use crate::driver::archiving::open;
 use crate::driver::context::Context;
 use crate::driver::routes::apply_status;
-use plan::Plan;
-use recovery::End;
+use plan::RestorePlan;
+use recovery::RecoveryEnd;
 
-const POLL: Duration = Duration::from_millis(200);
-/// How long another member may be silent that copies the same backup.
-const SILENT: Duration = Duration::from_secs(10);
-/// After this time, what was written is archived: `archive_timeout`, and time to push the file.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// This member stops waiting for the restore of a peer that has been silent for this long.
+const RESTORING_PEER_TIMEOUT: Duration = Duration::from_secs(10);
+/// WAL is archived within this time after it was written: `archive_timeout` plus the time to push the file.
 const ARCHIVED_AFTER: SignedDuration = SignedDuration::from_secs(75);
 
-/// Makes the data directory, on which no server runs afterwards.
+/// Creates the data directory, and leaves PostgreSQL stopped.
 pub(super) async fn restore(
     context: &Context,
     wanted: &MemberSettings,
@@ -41,8 +41,8 @@ pub(super) async fn restore(
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
     context.act_progress.note("restoring", 0, None);
-    let_another_finish(context).await?;
-    let source = source(context, wanted, restore).await?;
+    wait_for_lower_ordinals(context).await?;
+    let source = open_source(context, wanted, restore).await?;
     await_archive(restore).await;
     let plan = Box::pin(copy_backup(context, &source, restore)).await?;
     let (fresh, target) = (context.layout.unfinished_data(), context.layout.data());
@@ -51,7 +51,7 @@ pub(super) async fn restore(
     match recovery::recover(context, binaries, &source, &plan, !restore.skip_verification).await {
         Ok(end) => {
             tracing::info!(lsn = %end.lsn, last_commit = end.last_commit, "restored");
-            report(context, wanted, &end).await;
+            report_end(context, wanted, &end).await;
             Ok(())
         }
         Err(error) => {
@@ -62,36 +62,45 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup in the history of the target's timeline. It tries the backups in turn, because only pgBackRest
-/// can read that history before a backup is copied (B7).
-async fn copy_backup(context: &Context, source: &PgBackRest, restore: &Restore) -> anyhow::Result<Plan> {
+/// Copies the best backup in the history of the target's timeline. Tries one backup after another, because
+/// only pgBackRest can read that history before a backup is copied (B7).
+async fn copy_backup(
+    context: &Context,
+    source: &PgBackRest,
+    restore: &Restore,
+) -> anyhow::Result<RestorePlan> {
     let mut info = source.info().await?;
     loop {
-        let plan = Plan::new(&info, restore, Timestamp::now())?;
+        let plan = RestorePlan::new(&info, restore, Timestamp::now())?;
         tracing::info!(backup = plan.backup, timeline = plan.timeline, "restoring");
         let copied = restore_files(context, source, &plan.backup, plan.timeline, "restoring").await;
         let Err(error) = copied else { return Ok(plan) };
         info.backup.retain(|backup| backup.label != plan.backup);
-        let is_elsewhere = matches!(error.downcast_ref(), Some(backup::Error::OtherHistory { .. }));
-        if !is_elsewhere || restore.backup.is_some() || info.backup.is_empty() {
+        let is_other_history = matches!(error.downcast_ref(), Some(backup::Error::OtherHistory { .. }));
+        if !is_other_history || restore.backup.is_some() || info.backup.is_empty() {
             return Err(error);
         }
     }
 }
 
-/// Says in the cluster's status where the restore ended. That outlives this member, because nobody else writes that field.
-async fn report(context: &Context, wanted: &MemberSettings, end: &End) {
+/// Writes the end of the restore to the cluster's status. The field outlives this member, because no other
+/// field manager writes it.
+async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEnd) {
     let last_commit = end.last_commit.as_ref().and_then(|time| time.parse().ok()).map(Time);
     let restored = Some(Restored { lsn: end.lsn.to_string(), last_commit });
     let status = PostgresClusterStatus { restored, ..PostgresClusterStatus::default() };
     let ClusterIdentity { name, namespace, uid, .. } = &wanted.cluster;
     let written = apply_status(&context.calls, FieldManager::RESTORE_STATUS, (namespace, name, uid), &status);
     if let Err(error) = written.await {
-        tracing::warn!(error = format!("{error:#}"), "the status does not say where the restore ended");
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "the end of the restore could not be written to the status"
+        );
     }
 }
 
-/// Waits until everything before a target of the last minute is archived, if the original cluster still runs.
+/// If the target time is very recent, waits until the original cluster has had time to archive all WAL before
+/// it.
 async fn await_archive(restore: &Restore) {
     let target = restore.target.as_ref().and_then(|target| target.time.as_ref());
     let Some(target) = target.filter(|target| target.0 <= Timestamp::now()) else { return };
@@ -102,15 +111,19 @@ async fn await_archive(restore: &Restore) {
     }
 }
 
-/// Opens the repository at the cluster to restore.
-async fn source(context: &Context, wanted: &MemberSettings, from: &Restore) -> anyhow::Result<PgBackRest> {
+/// Opens the repository directory of the cluster to restore.
+async fn open_source(
+    context: &Context,
+    wanted: &MemberSettings,
+    from: &Restore,
+) -> anyhow::Result<PgBackRest> {
     let backup = wanted.backup.as_ref().context("spec.backup is missing")?;
     let name = from.repository.as_ref().context("bootstrap.restore names no repository")?;
     let repository = backup.repositories.iter().find(|repository| repository.name == *name);
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {
         let source = open(context, repository, Some(cluster), "restore").await?;
-        // The credentials may allow only this directory, so the one above is listed only to explain a mistake.
+        // The credentials may allow only this directory, so its parent is listed only to explain a mistake.
         if !source.list().await?.is_empty() {
             return Ok(source);
         }
@@ -126,8 +139,9 @@ async fn source(context: &Context, wanted: &MemberSettings, from: &Restore) -> a
     }
 }
 
-/// Waits while a member of a lower ordinal restores: one copy is enough, and the others clone it.
-async fn let_another_finish(context: &Context) -> anyhow::Result<()> {
+/// Waits while a member with a lower ordinal restores. One restore is enough, because the other members clone
+/// it.
+async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
     let me = context.config.member();
     loop {
         if context.record.get().record().is_some_and(|record| record.phase != Phase::Uninitialised) {
@@ -135,14 +149,14 @@ async fn let_another_finish(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // With data it has done so, and records it in a moment.
+            // A peer that has data has finished its restore and is about to write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
-            first && !is_empty && now.since(peer.heard_at) < SILENT
+            first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT
         });
         if !restores {
             return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,8 +1,8 @@
-//! Rewinds a stopped, diverged directory to a state in the leader's past.
+//! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! Must never begin before the leader allows it: the leader's control file shows its timeline, and its epoch is
-//! committed or needs this member to commit (I12, P22). A half-rewound directory must always have a durable mark, so
-//! that it is never started (§4 step 10).
+//! A rewind must not begin until the leader's control file shows the leader's timeline, and the leader's
+//! epoch is committed or cannot be committed without this member (I12, P22). A half-rewound directory must
+//! always be marked durably, so that it is never started (§4 step 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use ha::{Record, Upstream};
 use postgres::command::rewind::{RewindError, Rewound};
-use postgres::command::{self, CopyProgress, controldata};
+use postgres::command::{self, CopyProgress};
 use postgres::{Binaries, diverged_wal};
 
 use super::fork_point::fork_point;
@@ -19,20 +19,17 @@ use super::record_checks::ensure_may_be_copied;
 use crate::driver::context::Context;
 use crate::driver::findings::update_diverged_wal;
 
-/// How long `pg_rewind` may go without progress, such as while the source lists its files. It may have to copy
-/// everything, and if it is killed too early, the member has to clone.
-const STALLED: Duration = Duration::from_secs(900);
-
-/// Timeout for reading the control file.
-const CONTROL: Duration = Duration::from_secs(10);
+/// How long `pg_rewind` may go without progress, such as while the source lists its files. The timeout is
+/// long because the member has to clone if `pg_rewind` is killed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 
 pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let record = ensure_may_be_copied(context, from).await?;
     remove_planted_history(context).await?;
     let binaries = context.binaries()?;
-    command::rewind::finish_recovery(&binaries, &context.layout, STALLED).await?;
-    keep_diverged(context, &binaries, &record).await?;
+    command::rewind::finish_recovery(&binaries, &context.layout, STALL_TIMEOUT).await?;
+    save_diverged_wal(context, &binaries, &record).await?;
     context.promise.update(|promise| promise.rewinding = true).await?;
     let incarnation = context.promise.get().incarnation;
     let upstream = context.upstream(from)?;
@@ -41,7 +38,9 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     let progress = |seen: CopyProgress| note(seen.copied, Some(seen.total));
     let layout = &context.layout;
     let found =
-        match command::rewind::rewind(&binaries, layout, &upstream, incarnation, STALLED, progress).await {
+        match command::rewind::rewind(&binaries, layout, &upstream, incarnation, STALL_TIMEOUT, progress)
+            .await
+        {
             Err(error @ RewindError::Untouched(_)) => {
                 context.promise.update(|promise| promise.rewinding = false).await?;
                 return Err(error.into());
@@ -52,7 +51,7 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
         Rewound::From { diverged } => tracing::info!(?diverged, "rewound"),
         Rewound::NotRequired => tracing::info!("no rewind was needed"),
     }
-    // Make the directory a standby's, regardless of the source's role.
+    // The directory must start as a standby, whatever files were copied from the source.
     postgres::standby_mode::prepare_standby_start(&context.layout).await?;
     context
         .promise
@@ -65,11 +64,11 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     Ok(())
 }
 
-/// Saves the WAL that the rewind discards, until the user deletes it. In asynchronous mode it may be the only copy of
-/// acknowledged commits, so a failure to save it prevents the rewind. In quorum mode it holds no acknowledged commit,
-/// so the rewind goes ahead (§4 step 10).
-async fn keep_diverged(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
-    let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
+/// Saves the WAL that the rewind discards, until the user deletes it. In asynchronous mode it may be the only
+/// copy of acknowledged commits, so a failure to save it prevents the rewind. In quorum mode it holds no
+/// acknowledged commit, so the rewind goes ahead (§4 step 10).
+async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
+    let control = context.read_control_file(binaries).await?;
     let fork = fork_point(record, control.reached());
     let kept =
         match diverged_wal::keep_aside(&context.layout, control.segment, fork, diverged_wal::LIMIT).await {

@@ -1,6 +1,8 @@
-//! Seals a member: stops the stream, stores the promise, and finds the end of the log (§4 step 3, I2, I3).
+//! Seals a member for an election: stops its stream, stores the promise to acknowledge nothing of older
+//! epochs, and finds the end of its WAL (§4 step 3, I2, I3).
 //!
-//! Must never promise before the stream has stopped, never report before the promise is durable, and never unseal.
+//! The order matters: the stream must stop before the promise is stored, and the promise must be durable
+//! before the end is reported. A seal is never taken back.
 
 use std::time::Duration;
 
@@ -16,35 +18,32 @@ use super::rejecting_standby;
 use crate::driver::context::Context;
 use crate::driver::stopped_server;
 
-/// How long the stream may take to stop before PostgreSQL is stopped instead (a replay conflict, P13).
-const STREAM: Duration = Duration::from_secs(2);
-/// How long replay may stand still while the end of the log is searched, such as during one record that drops a large
-/// table. The next decision tries again.
-const STALLED: Duration = Duration::from_secs(120);
+/// If the stream does not stop within this time, such as during a replay conflict, PostgreSQL is restarted
+/// (P13).
+const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long replay may stall during the search for the end of the WAL, such as on a record that drops a large
+/// table. After a timeout, the next decision tries again.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
     if context.postmaster.current_state().is_gone() {
         // No stream has to be stopped: PostgreSQL is down, and it starts without an upstream.
-        promise_seal(context, below, has_ended_its_lead(context).await).await?;
-        return Ok(());
+        return promise_seal(context, below, has_stopped_leading(context).await).await;
     }
     if context.rejects_connections().await {
         return rejecting_standby::seal(context, below).await;
     }
     // To save time, open the connection that reports the timeline while the stream stops.
     let mut connection = ReplicationConnection::new(&context.layout);
-    let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM));
-    match stopped {
-        Ok(()) => {}
-        Err(error) => {
-            tracing::warn!(
-                error = format!("{error:#}"),
-                "the stream does not stop: PostgreSQL is restarted without an upstream"
-            );
-            context.postmaster.kill_all().await?;
-            promise_seal(context, below, false).await?;
-            super::start::start_standby(context).await?;
-        }
+    let (stopped, _) = tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
+    if let Err(error) = stopped {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "the stream does not stop: PostgreSQL is restarted without an upstream"
+        );
+        context.postmaster.kill_all().await?;
+        promise_seal(context, below, false).await?;
+        super::start::start_standby(context).await?;
     }
     context.server_facts.update(|facts| (facts.upstream, facts.detached) = (None, true));
     // Storing the end reports it to the peers, so store it only after the promise is durable.
@@ -57,8 +56,8 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Finds the end of the local log of a standby that streams from nobody.
-pub(super) async fn find_end(context: &Context) -> anyhow::Result<Position> {
+/// Finds and stores the end of the WAL of a standby that has no upstream.
+pub(in crate::driver) async fn find_end_of_log(context: &Context) -> anyhow::Result<Position> {
     if context.rejects_connections().await {
         return rejecting_standby::find_end_of_log(context).await;
     }
@@ -71,33 +70,30 @@ async fn measure_end_of_log(
     context: &Context,
     connection: &mut ReplicationConnection,
 ) -> anyhow::Result<Position> {
-    ensure!(context.server_facts.get().upstream.is_none(), "the standby streams");
+    ensure!(context.server_facts.get().upstream.is_none(), "the standby still has an upstream");
     let session = context.session().await?;
     let binaries = context.binaries()?;
     let data = context.layout.data();
     let reader = WalReader::new(&binaries, &data, context.segment_size().await?);
     let (layout, cluster) = (&context.layout, &context.config.cluster);
-    Ok(find_end_of_wal(layout, &session, connection, &reader, cluster, STALLED).await?)
+    Ok(find_end_of_wal(layout, &session, connection, &reader, cluster, STALL_TIMEOUT).await?)
 }
 
 async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let names = context.server_facts.get().names;
     let settings = context.configuration(None, &names, GateState::Open)?;
-    match stop_receiving(&context.layout, &session, &settings, STREAM).await {
+    match stop_receiving(&context.layout, &session, &settings, STREAM_STOP_TIMEOUT).await {
         Err(SealError::NotInRecovery) => anyhow::bail!("a running primary must be stopped, not sealed"),
-        other => other?,
+        other => Ok(other?),
     }
-    Ok(())
 }
 
-/// Whether this boot was the leader and stopped PostgreSQL cleanly, so that the seal ends its leadership. Unknown
-/// counts as no, which is safe: a later boot then waits for its peers (§2).
-async fn has_ended_its_lead(context: &Context) -> bool {
-    let led_by_this_life =
-        context.promise.get().led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped);
-    if !led_by_this_life {
-        return false;
-    }
-    stopped_server::is_primary_shut_down(context).await && context.postmaster.current_state().is_gone()
+/// Whether this boot was the leader and has stopped PostgreSQL cleanly. An unknown state counts as `false`,
+/// which is safe because a later boot then waits for its peers (§2).
+async fn has_stopped_leading(context: &Context) -> bool {
+    let led = context.promise.get().led;
+    led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)
+        && stopped_server::is_primary_shut_down(context).await
+        && context.postmaster.current_state().is_gone()
 }

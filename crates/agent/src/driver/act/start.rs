@@ -1,8 +1,8 @@
-//! Starts PostgreSQL: as a standby at any time, as a primary only with a fresh token.
+//! Starts PostgreSQL: as a standby at any time, as a primary only with a valid fence token.
 //!
-//! Must never start a half-rewound directory, never leave planted history behind for a standby (P11), and never start
-//! without `standby.signal` unless a fresh read of the record names this boot and the control file shows the recorded
-//! timeline (§4, "Every start as primary"; P24).
+//! A half-rewound directory is never started, and planted history files are removed before a standby starts
+//! (P11). A start without `standby.signal` requires that a fresh read of the record names this boot, and that
+//! the control file shows the record's timeline (§4, "Every start as primary"; P24).
 
 use std::ffi::OsString;
 use std::sync::PoisonError;
@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail, ensure};
 use ha::{Bootstrap, FenceToken, Gate, Names};
 use postgres::Session;
 use postgres::binaries::Binaries;
-use postgres::command::controldata::{self, ControlData};
+use postgres::command::controldata::ControlData;
 use postgres::session::ConnectError;
 use postgres::settings::{GateState, floors};
 use postgres::stall::{poll_interval, run_unless_stalled};
@@ -27,17 +27,16 @@ use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterState, StartCommand};
 
-const CONTROL: Duration = Duration::from_secs(10);
-/// A standby that rejects connections for this long counts as started. A longer wait could last for ever, because the
-/// standby may need WAL from its leader first, and it follows the leader only after the start has ended (P29).
-const WATCH_STANDBY: Duration = Duration::from_secs(3);
-/// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery itself has no
-/// time limit; a stop or a seal replaces the act.
-const STALLED: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(25);
+/// A standby that rejects connections for this long counts as started. Waiting longer could block forever,
+/// because the standby may need WAL from its leader first, and gets an upstream only after the start (P29).
+const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
+/// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery that
+/// makes progress has no time limit, but a stop or a seal preempts it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Starts a standby without an upstream. The exception is a rewound directory: it streams from the leader that it was
-/// rewound to, because it needs that WAL to become consistent.
+/// Starts a standby without an upstream. The exception is a rewound directory: it streams from the leader
+/// that it was rewound to, because it needs that WAL to become consistent.
 pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     launch_standby(context).await?;
     wait_until_up(context).await
@@ -63,13 +62,14 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Do not start without such a leader: the server would never become consistent, and would not get an upstream
-        // later.
+        // Do not start without that leader. The server would never become consistent, and would not get an
+        // upstream later.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;
     }
-    // Writers that are still routed here must not find a server that refuses every write.
+    // Writers that are still routed here must be rejected at login instead of getting an error for every
+    // write.
     let closed = context.route_drain.keeps_gate_closed(clock::now());
     let (gate, access) =
         if closed { (Gate::Closed, GateState::Closed) } else { (Gate::Open, GateState::Open) };
@@ -106,7 +106,7 @@ pub(super) async fn start_primary(
     super::standby_names::verify_at_start(context, names).await
 }
 
-/// Ensures that the directory may be started at all, and returns its control file.
+/// Checks that the directory may be started. Returns the binaries for it and its control file.
 async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, ControlData)> {
     ensure!(context.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     ensure!(context.layout.has_data(), "there is no data directory");
@@ -119,7 +119,7 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     let layout = context.layout.clone();
     tokio::task::spawn_blocking(move || layout.prepare()).await??;
     let binaries = context.binaries()?;
-    let control = controldata::read(&binaries, &context.layout.data(), CONTROL).await?;
+    let control = context.read_control_file(&binaries).await?;
     ensure!(
         promise.system_identifier.is_none_or(|promised| promised == control.system_identifier),
         "the data directory is of another database, with system identifier {}",
@@ -129,8 +129,8 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     Ok((binaries, control))
 }
 
-/// Writes the whole configuration. `control`: given for a standby, whose parameters must not be below its last
-/// primary's.
+/// Writes the whole configuration. Pass `control` for a standby, whose parameters must not be lower than
+/// those of its last primary.
 pub(super) async fn write_configuration(
     context: &Context,
     control: Option<&ControlData>,
@@ -139,12 +139,7 @@ pub(super) async fn write_configuration(
 ) -> anyhow::Result<()> {
     let wanted = context.settings()?.postgres.clone();
     let binaries = context.binaries()?;
-    let (cluster_config, layout) = (&context.cluster_config, &context.layout);
-    if let Err(error) = context
-        .parameters
-        .check_and_accept(&wanted, cluster_config, &binaries, layout, ValidationExtent::File)
-        .await
-    {
+    if let Err(error) = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await {
         tracing::warn!(error = format!("{error:#}"), "the parameters could not be checked");
     }
     let upstream = context.server_facts.get().upstream;
@@ -181,12 +176,11 @@ pub(super) async fn launch_with_parameters(
     Ok(())
 }
 
-/// Waits until the server is up, as long as it makes progress. A server may hang instead of failing, for example in a
-/// library. Then it is killed, and the last parameters that it has run with are restored.
+/// Waits until the server is up, as long as it makes progress. A server that hangs, for example in a library,
+/// is killed, and the last parameters that it has run with are restored.
 pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
-    match run_unless_stalled(wait_for_session(context), context.sample_server_work("recovering", STALLED))
-        .await
-    {
+    let sample = context.sample_server_work("recovering", STALL_TIMEOUT);
+    match run_unless_stalled(wait_for_session(context), sample).await {
         Ok(answered) => answered,
         Err(stalled) => {
             context.postmaster.kill_all().await?;
@@ -196,7 +190,8 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Waits until a session can be opened, or until a standby has kept rejecting them. Fails if the server exits first.
+/// Waits until a session can be opened, or until a standby has kept rejecting them. Fails if the server exits
+/// first.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
     let (began, is_standby) = (clock::now(), context.layout.standby_signal().exists());
     let mut state = context.postmaster.watch_state();
@@ -208,19 +203,21 @@ async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
                 }
                 other => format!("{other:?}"),
             };
-            let said = context.postmaster.start_errors();
-            let why = if said.is_empty() { exit } else { said };
+            let logged = context.postmaster.start_errors();
+            let why = if logged.is_empty() { exit } else { logged };
             context.parameters.restore_proven(&why).await?;
             bail!("PostgreSQL does not start: {why}");
         }
         context.probe_now.notify_one();
         match Session::open(&context.layout, Duration::from_secs(1)).await {
             Ok(_) => return Ok(()),
-            Err(ConnectError::Starting(_)) if is_standby && clock::now().since(began) >= WATCH_STANDBY => {
+            Err(ConnectError::Starting(_))
+                if is_standby && clock::now().since(began) >= STANDBY_START_WAIT =>
+            {
                 return Ok(());
             }
             Err(ConnectError::Failed(error)) => return Err(error).context("opening the first session"),
-            Err(_) => tokio::time::sleep(poll_interval(clock::now().since(began), POLL)).await,
+            Err(_) => tokio::time::sleep(poll_interval(clock::now().since(began), POLL_INTERVAL)).await,
         }
     }
 }

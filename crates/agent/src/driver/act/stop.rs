@@ -1,20 +1,21 @@
-//! Stops PostgreSQL, cleanly or at once.
+//! Stops PostgreSQL, cleanly or immediately.
 //!
-//! Fencing is always immediate and kills every process (§5, P7). A clean stop first pauses archiving (P17). It sends
-//! the last WAL record to the standbys, and ends when every walsender has exited, or 200 ms after the shutdown
-//! checkpoint. If it stalls, it becomes immediate. Until that checkpoint is durable, a walsender must not be terminated
-//! if its standby could take over, because the standby needs the checkpoint record for that. A walsender that is stuck
-//! in a write may be terminated: its standby reads nothing, and it blocks the checkpoint
+//! An immediate stop, as used for fencing, kills every process (§5, P7). A clean stop first pauses archiving
+//! (P17). It sends the last WAL record to the standbys, and ends when every walsender has exited, or 200 ms
+//! after the shutdown checkpoint. If it stalls, it turns into an immediate stop.
+//!
+//! Until the shutdown checkpoint is durable, the walsender of a standby that could take over must not be
+//! terminated, because the standby needs the checkpoint record. A walsender that is stuck in a write may be
+//! terminated, because its standby reads nothing and it blocks the checkpoint
 //! (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
 use api::DurabilityMode;
-use ha::{Gate, Instant, StopMode};
+use ha::{Instant, StopMode};
 use postgres::promote::{flush_position, in_recovery};
 use postgres::replication::standbys::{Walsender, walsenders};
 use postgres::server::checkpointer_pid;
-use postgres::settings::GateState;
 use postgres::stall::{poll_interval, run_unless_stalled};
 use postgres::{Session, archiver};
 
@@ -25,23 +26,24 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress, and how long the standbys get after the shutdown checkpoint. Most
-/// stops take 100 ms, but a stop that is still writing its checkpoint is not interrupted (P17).
-const STALLED: Duration = Duration::from_secs(10);
-/// Timeout of a statement.
-const BOUND: Duration = Duration::from_secs(5);
+/// How long a clean stop may go without progress, and how long the standbys get after the shutdown
+/// checkpoint. Most stops take 100 ms, but a stop that is still writing its checkpoint is not interrupted
+/// (P17).
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
-const ARCHIVE: Duration = Duration::from_secs(2);
+const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a standby may take to flush the last record.
-const CAUGHT_UP: Duration = Duration::from_millis(200);
+const LAST_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the checkpointer may take to end. It writes the cumulative statistics last.
-const CHECKPOINTER_END: Duration = Duration::from_millis(50);
-/// After `SLOW`, the agent polls the control file every `POLL` to find out what the stop is waiting for.
-const SLOW: Duration = Duration::from_millis(250);
-const POLL: Duration = Duration::from_millis(20);
+const CHECKPOINTER_EXIT_TIMEOUT: Duration = Duration::from_millis(50);
+/// If the walsenders have not exited after this long, the agent starts to poll the control file for the
+/// shutdown checkpoint.
+const SLOW_STOP_AFTER: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a walsender may take to send what was written before the stop. After that it counts as stuck.
-const SENT: Duration = Duration::from_millis(100);
+const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// Pause between signals to a stuck walsender. The first signal only interrupts its current write.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -61,7 +63,7 @@ struct AwaitedProcesses {
     streams: Vec<WalsenderProcess>,
 }
 
-pub(super) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::Result<()> {
+pub(in crate::driver) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::Result<()> {
     match mode {
         StopMode::Immediate => context.postmaster.kill_all().await?,
         StopMode::Fast => stop_fast(context).await?,
@@ -72,8 +74,8 @@ pub(super) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::
 
 async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     let began = clock::now();
-    let last = match prepare_stop(context).await {
-        Ok(last) => last,
+    let awaited = match prepare_stop(context).await {
+        Ok(awaited) => awaited,
         Err(error) => {
             tracing::info!(
                 error = format!("{error:#}"),
@@ -83,18 +85,18 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // The standbys seal as soon as their streams end, which may be before the last process here has ended. The probe
-    // must report the stop by then. If this leader seemed to serve, it would take the seals for a suspicion and raise
-    // its epoch, and the switchover would begin anew.
+    // The standbys seal as soon as their streams end, which may be before the last process here has exited.
+    // The probe must report the stop by then. A leader that still seemed to serve would mistake the seals for
+    // a suspicion and raise its epoch, which would restart the switchover.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
-        stopped = context.postmaster.stop_fast(wait_until_too_late(context)) => match stopped? {
+        stopped = context.postmaster.stop_fast(wait_for_stop_timeout(context)) => match stopped? {
             StopOutcome::Killed => "killed, it took too long",
             StopOutcome::NotRunning => "it did not run",
             StopOutcome::Ended(_) => "by itself",
         },
-        how = end_early(context, last) => how?,
+        how = end_early(context, awaited) => how?,
     };
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
     let (prepared_millis, stop_millis) = (millis(asked, began), millis(clock::now(), asked));
@@ -105,16 +107,15 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes checkpoints, holds archiving, and opens handles of the walsenders. A stopping server could not list them
-/// any more. None for a standby.
+/// Writes checkpoints and pauses archiving. On a primary, also opens handles of the walsenders and the
+/// checkpointer, because a stopping server can no longer list them. Returns `None` on a standby.
 async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcesses>> {
     super::checkpoint_before_stop::write_until_short(context).await?;
-    let session = Session::open(&context.layout, BOUND).await?;
+    let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     let facts = context.server_facts.get();
-    let access = if facts.gate == Gate::Open { GateState::Open } else { GateState::Closed };
-    let settings = context.configuration(facts.upstream.as_ref(), &facts.names, access)?;
-    if let Err(error) = archiver::suspend(&context.layout, &session, &settings, ARCHIVE).await {
-        tracing::info!(error = telemetry::report(&error), "archiving could not be held before the stop");
+    let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+    if let Err(error) = archiver::suspend(&context.layout, &session, &settings, ARCHIVER_TIMEOUT).await {
+        tracing::info!(error = telemetry::report(&error), "archiving could not be paused before the stop");
     }
     if in_recovery(&session).await? {
         return Ok(None);
@@ -125,44 +126,38 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     let is_stuck = |sender: &Walsender| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
     let keeps_up = |sender: &Walsender| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
     let mut senders = walsenders(&session).await?;
-    while senders.iter().any(is_stuck) && clock::now().since(since) < SENT {
-        tokio::time::sleep(POLL).await;
+    while senders.iter().any(is_stuck) && clock::now().since(since) < STUCK_AFTER {
+        tokio::time::sleep(POLL_INTERVAL).await;
         senders = walsenders(&session).await?;
     }
     let stream = |sender: &Walsender| {
-        let can_take_over = keeps_up(sender) && sender.member().is_some();
-        Some(WalsenderProcess {
-            process: ProcessHandle::open(sender.pid)?,
-            stuck: is_stuck(sender),
-            can_take_over,
-        })
+        let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
+        Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
     let streams = senders.iter().filter_map(stream).collect();
-    Ok(Some(AwaitedProcesses {
-        checkpointer: ProcessHandle::open(checkpointer_pid(&session).await?),
-        streams,
-    }))
+    let checkpointer = ProcessHandle::open(checkpointer_pid(&session).await?);
+    Ok(Some(AwaitedProcesses { checkpointer, streams }))
 }
 
-/// Cuts a stop short once the shutdown checkpoint is durable and the responsive standbys have it. The server would
-/// otherwise only wait for a frozen standby, and reject each client after a TLS handshake.
+/// Kills the server once the shutdown checkpoint is durable and the responsive standbys have it. The server
+/// would otherwise keep waiting for a frozen standby, and meanwhile reject each client after a TLS handshake.
 ///
-/// This does not apply in asynchronous mode, where a standby's position decides what is lost. There, only the stop's
-/// own time limit applies.
-async fn end_early(context: &Context, last: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
-    let waits_for_a_position = context.settings()?.durability.mode == DurabilityMode::Async;
+/// Never resolves in asynchronous mode, where the standbys' positions decide how much is lost. Only the
+/// timeout of the stop applies there.
+async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
+    let is_async = context.settings()?.durability.mode == DurabilityMode::Async;
     let Some(AwaitedProcesses { checkpointer, streams }) =
-        last.filter(|last| !last.streams.is_empty() && !waits_for_a_position)
+        awaited.filter(|awaited| !awaited.streams.is_empty() && !is_async)
     else {
         return std::future::pending().await;
     };
-    let mut how = "the last record is with the standbys";
-    if tokio::time::timeout(SLOW, wait_for_walsenders(&streams)).await.is_err() {
+    let mut how = "the standbys have the last record";
+    if tokio::time::timeout(SLOW_STOP_AFTER, wait_for_walsenders(&streams)).await.is_err() {
         tokio::select! {
             () = wait_for_shutdown_checkpoint(context) => {}
             () = end_stuck_walsenders(&streams) => {}
         }
-        if tokio::time::timeout(CAUGHT_UP, wait_for_walsenders(&streams)).await.is_err() {
+        if tokio::time::timeout(LAST_FLUSH_TIMEOUT, wait_for_walsenders(&streams)).await.is_err() {
             how = "a standby did not take the last record in time";
         }
     }
@@ -170,15 +165,15 @@ async fn end_early(context: &Context, last: Option<AwaitedProcesses>) -> anyhow:
     // walsenders. From 18 on it exits after them, so the walsender of a frozen standby blocks it.
     let written = match &checkpointer {
         Some(checkpointer) => {
-            tokio::time::timeout(CHECKPOINTER_END, checkpointer.wait_for_end()).await.is_ok()
+            tokio::time::timeout(CHECKPOINTER_EXIT_TIMEOUT, checkpointer.wait_for_end()).await.is_ok()
         }
         None => false,
     };
     if !written {
         wait_for_shutdown_checkpoint(context).await;
     }
-    // The next decision needs the state of the stopped server, and its files are final by now: read them at the same
-    // time.
+    // The next decision needs the state of the stopped server. Its files are final by now, so read them while
+    // the processes are killed.
     let (killed, _) = tokio::join!(context.postmaster.kill_all(), stopped_server::read(context));
     killed?;
     Ok(how)
@@ -190,7 +185,8 @@ async fn wait_for_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Keeps terminating stuck walsenders until the checkpoint is written, but only if another standby can take over.
+/// Keeps terminating stuck walsenders until the checkpoint is written, but only if another standby can take
+/// over.
 async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     if !streams.iter().any(|stream| stream.can_take_over) {
         return std::future::pending().await;
@@ -203,28 +199,26 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Waits until the control file shows the shutdown checkpoint. Only then does the postmaster ask walsenders to finish.
+/// Waits until the control file shows the shutdown checkpoint. Only then does the postmaster ask walsenders
+/// to finish.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {
-        tokio::time::sleep(poll_interval(clock::now().since(began), POLL)).await;
+        tokio::time::sleep(poll_interval(clock::now().since(began), POLL_INTERVAL)).await;
     }
 }
 
-/// Resolves when a stop stalls: it writes nothing although its checkpoint is not durable yet, or it takes too long
-/// after the checkpoint.
-async fn wait_until_too_late(context: &Context) {
+/// Resolves when a stop stalls before its checkpoint is durable, or takes too long after the checkpoint.
+async fn wait_for_stop_timeout(context: &Context) {
     let written_late = async {
-        tokio::time::sleep(STALLED).await;
+        tokio::time::sleep(STALL_TIMEOUT).await;
         let late = !stopped_server::is_primary_shut_down(context).await;
         wait_for_shutdown_checkpoint(context).await;
         late
     };
-    if run_unless_stalled(written_late, context.sample_server_work("writing the last checkpoint", STALLED))
-        .await
-        == Ok(true)
-    {
-        tokio::time::sleep(STALLED).await;
+    let sample = context.sample_server_work("writing the last checkpoint", STALL_TIMEOUT);
+    if run_unless_stalled(written_late, sample).await == Ok(true) {
+        tokio::time::sleep(STALL_TIMEOUT).await;
     }
 }
 
@@ -250,7 +244,7 @@ mod tests {
         assert!(tokio::time::timeout(soon, end_stuck_walsenders(&streams[1..])).await.is_err());
         assert!(
             tokio::time::timeout(soon, wait_for_walsenders(&streams)).await.is_err(),
-            "the only one may be needed"
+            "the only standby may be needed"
         );
         assert!(tokio::time::timeout(soon, end_stuck_walsenders(&streams)).await.is_err());
         assert!(tokio::time::timeout(soon, wait_for_walsenders(&streams)).await.is_ok());
@@ -258,6 +252,6 @@ mod tests {
             child.wait().unwrap();
         }
         let gone = i32::try_from(children[1].id()).unwrap();
-        assert!(ProcessHandle::open(gone).is_none(), "no handle to what is gone");
+        assert!(ProcessHandle::open(gone).is_none(), "a reaped process has no handle");
     }
 }

@@ -1,16 +1,17 @@
-//! Which leader a rewound directory streams from when it is started. It is not consistent before it has that leader's
-//! WAL.
+//! Chooses the leader that a rewound directory streams from when it starts. The directory is not consistent
+//! until it has that leader's WAL.
 //!
-//! The record and the leader's announcement decide. Must never choose a leader on another timeline: its WAL may lack
-//! changes in this directory, which cannot be checked before the directory is consistent (P12, I11). The tests also
-//! show that the member meanwhile announces nothing that an election or a commit could depend on (I2).
+//! The choice follows from the record and the leader's announcement. A leader on another timeline must never
+//! be chosen: its WAL may lack changes in this directory, and that cannot be checked before the directory is
+//! consistent (P12, I11). The tests also show that the member meanwhile announces nothing that an election or
+//! a commit could depend on (I2).
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use ha::{MemberId, MemberName, Peer, Record, Timeline, Upstream};
 
-/// The recorded leader, if it has sent an announcement from the boot that the record names.
+/// Returns the leader in the record, if it has sent an announcement from the boot that the record names.
 pub(super) fn recorded_leader(
     record: Option<&Record>,
     own: &MemberId,
@@ -22,13 +23,14 @@ pub(super) fn recorded_leader(
         leader.member() != *own,
         "a rewound directory needs another leader, but the record names this member"
     );
-    let said = heard.get(&leader.name).map(|peer| &peer.announcement);
-    let said =
-        said.filter(|said| said.boot == leader.boot).context("the recorded leader was not heard yet")?;
+    let announced = heard.get(&leader.name).map(|peer| &peer.announcement);
+    let announced = announced
+        .filter(|announced| announced.boot == leader.boot)
+        .context("the recorded leader was not heard yet")?;
     Ok(Upstream {
         member: leader.member(),
         boot: leader.boot,
-        address: said.address.clone(),
+        address: announced.address.clone(),
         epoch: record.epoch,
     })
 }
@@ -47,8 +49,8 @@ pub(super) fn ensure_same_timeline(record: &Record, rewound_to: Timeline) -> any
 mod tests {
     use ha::{Announcement, Boot, Condition, Decision, Epoch, Instant, Lsn, Position, Postgres, Stopped};
 
-    use super::super::super::fixtures::{id, peer, record, standby, view};
     use super::*;
+    use crate::driver::fixtures::{id, peer, record, standby, view};
 
     #[test]
     fn p12_a_rewound_directory_is_started_with_the_recorded_leader_in_its_recorded_life() {
@@ -57,20 +59,23 @@ mod tests {
         assert_eq!((found.member, found.boot, found.epoch), (id(1), Boot(1), Epoch(4)));
         assert_eq!(found.address, "10.0.0.9");
 
-        assert!(recorded_leader(None, &id(0), &heard).is_err(), "unknown is nobody");
+        assert!(recorded_leader(None, &id(0), &heard).is_err(), "no record is known");
         assert!(recorded_leader(Some(&record(0, 4)), &id(0), &heard).is_err(), "itself");
         assert!(recorded_leader(Some(&record(3, 4)), &id(0), &heard).is_err(), "never heard");
-        let later = BTreeMap::from([peer(1, |said| said.boot = Boot(7))]);
-        assert!(recorded_leader(Some(&record(1, 4)), &id(0), &later).is_err(), "another life of it");
+        let later = BTreeMap::from([peer(1, |announced| announced.boot = Boot(7))]);
+        assert!(recorded_leader(Some(&record(1, 4)), &id(0), &later).is_err(), "the leader has restarted");
         let nobody = Record { leader: None, ..record(1, 4) };
         assert!(recorded_leader(Some(&nobody), &id(0), &heard).is_err());
     }
 
     #[test]
-    fn p12_a_rewound_directory_is_started_with_the_log_that_it_was_rewound_to_alone() {
+    fn p12_a_rewound_directory_starts_only_on_the_timeline_that_it_was_rewound_to() {
         let record = Record { timeline: Timeline(3), ..record(1, 4) };
         assert!(ensure_same_timeline(&record, Timeline(3)).is_ok());
-        assert!(ensure_same_timeline(&record, Timeline(2)).is_err(), "that one's leader was replaced");
+        assert!(
+            ensure_same_timeline(&record, Timeline(2)).is_err(),
+            "the leader of that timeline was replaced"
+        );
         assert!(ensure_same_timeline(&record, Timeline(4)).is_err(), "the record is behind");
     }
 
@@ -82,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn i2_what_is_not_consistent_reports_no_end_and_confirms_no_flush() {
+    fn i2_an_inconsistent_member_announces_no_wal_position() {
         // The server accepts no connections, so the probe can only report `Starting`.
         let starting = announcement_after_rewind(Postgres::Starting);
         assert_eq!((starting.condition, &starting.report), (Condition::Starting, &None));

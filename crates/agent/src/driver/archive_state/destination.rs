@@ -1,4 +1,4 @@
-//! What the leader knows, during one term, of one repository that it writes to.
+//! The leader's state for one backup repository, during one term.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,19 +7,20 @@ use api::{Repository, RepositoryStatus};
 use jiff::Timestamp;
 use tokio::sync::{Notify, watch};
 
-/// Maximum length of a problem in the resource's schema, in characters.
-pub(crate) const PROBLEM: usize = 1000;
+/// The limit in the resource's schema.
+pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 
 /// Shared by the task that pushes WAL to a repository and the task that makes its backups.
 pub(crate) struct Destination {
     pub(crate) repository: Repository,
-    /// Whether the repository accepts WAL, without which no backup is complete. `None` during the first attempt.
+    /// Whether the repository accepts WAL, without which no backup is complete. `None` during the first
+    /// attempt.
     pub(crate) connected: watch::Sender<Option<bool>>,
-    /// PostgreSQL has finished a file.
+    /// Notified when PostgreSQL has finished a WAL file.
     pub(crate) wal_ready: Notify,
-    /// A backup has failed, so the task that pushes checks the repository again.
+    /// Notified when a backup has failed, so that the push task checks the repository again.
     pub(crate) backup_failed: Notify,
-    /// The archive has a new gap, which a backup must close.
+    /// Notified when the archive has a new gap, which a backup must close.
     pub(crate) gap_found: Notify,
     state: Mutex<DestinationState>,
 }
@@ -27,7 +28,8 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct DestinationState {
     pub(crate) status: RepositoryStatus,
-    /// Files that this repository no longer needs, and that PostgreSQL has not marked as archived yet.
+    /// Files that were pushed to this repository or skipped, and that PostgreSQL has not marked as archived
+    /// yet.
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,

@@ -18,21 +18,21 @@ pub(in crate::driver) enum Duty {
     KeepBeyond { archived: String },
 }
 
-/// What is to be done with a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::driver) enum Verdict {
     /// PostgreSQL may remove it.
     Done,
-    /// It stays until something changes.
+    /// The file stays until the duty changes.
     Keep,
     /// The leader archives it.
     Push,
 }
 
-/// Decides by the name alone.
-pub(in crate::driver) fn judge(duty: &Duty, file: &str) -> Verdict {
-    // A `.partial` file is the last, incomplete segment of a timeline; the next timeline begins with a copy of it. Two
-    // members may have different versions, and the archive would refuse the second one for ever (B4).
+/// Decides what to do with a file, from its name alone.
+pub(in crate::driver) fn verdict_for(duty: &Duty, file: &str) -> Verdict {
+    // A `.partial` file is the last, incomplete segment of a timeline, and the next timeline begins with a
+    // copy of it. Two members may have different versions, and the archive would refuse the second one
+    // forever (B4).
     if file.ends_with(".partial") {
         return Verdict::Done;
     }
@@ -71,17 +71,17 @@ mod tests {
             ("00000003000000010000000A.00000028.backup", Verdict::Done),
             ("00000003000000010000000B.partial", Verdict::Done),
         ] {
-            assert_eq!(judge(&duty, file), verdict, "{file}");
+            assert_eq!(verdict_for(&duty, file), verdict, "{file}");
         }
-        assert_eq!(judge(&Duty::Keep, "000000010000000000000001"), Verdict::Keep);
-        assert_eq!(judge(&Duty::Nothing, "000000010000000000000001"), Verdict::Done);
+        assert_eq!(verdict_for(&Duty::Keep, "000000010000000000000001"), Verdict::Keep);
+        assert_eq!(verdict_for(&Duty::Nothing, "000000010000000000000001"), Verdict::Done);
     }
 
     #[test]
-    fn b4_a_leader_pushes_all_but_the_rest_of_a_timeline() {
+    fn b4_a_leader_pushes_everything_except_partial_files() {
         let duty = Duty::Push { epoch: Epoch(2), timeline: Timeline(2) };
-        assert_eq!(judge(&duty, "000000010000000000000001"), Verdict::Push);
-        assert_eq!(judge(&duty, "00000002.history"), Verdict::Push);
-        assert_eq!(judge(&duty, "000000010000000000000002.partial"), Verdict::Done);
+        assert_eq!(verdict_for(&duty, "000000010000000000000001"), Verdict::Push);
+        assert_eq!(verdict_for(&duty, "00000002.history"), Verdict::Push);
+        assert_eq!(verdict_for(&duty, "000000010000000000000002.partial"), Verdict::Done);
     }
 }

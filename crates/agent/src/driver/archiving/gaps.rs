@@ -1,7 +1,7 @@
 //! Remembers that an archive lacks WAL until a later backup is complete (B5).
 //!
-//! The repository reports only its first and last segment, so a gap cannot be found there once a later segment is
-//! archived. The leader therefore stores it on its volume before that, and tells its peers.
+//! A repository reports only its first and last segment, so a gap is invisible there once a later segment is
+//! archived. The leader therefore stores the gap on its volume before that, and reports it to its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +20,19 @@ use crate::driver::context::Context;
 
 /// Adds the gaps that an earlier agent process has stored on this volume.
 pub(super) async fn load(context: &Context) {
-    let file = file(context);
+    let file = gaps_file(context);
     match async { anyhow::Ok(run_in_order(move || file.load()).await??) }.await {
         Ok(stored) => {
             for (repository, gap) in stored.unwrap_or_default() {
-                extend(&mut context.archiving.gaps(), &repository, gap);
+                merge_gap(&mut context.archiving.gaps(), &repository, gap);
             }
         }
         Err(error) => tracing::warn!(error = format!("{error:#}"), "cannot read the gaps of the archive"),
     }
 }
 
-/// Stores the gaps that a standby hears from the leader, since it may be the one to lead after all members have restarted.
+/// Stores the gaps that a standby learns from the leader, because the standby may lead after all members have
+/// restarted.
 pub(super) async fn keep_stored(context: Arc<Context>) {
     let mut stored = context.archiving.gaps().clone();
     loop {
@@ -43,8 +44,8 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
     }
 }
 
-/// Whether a former leader completed this backup after the point at which `history` left its timeline. The surviving WAL
-/// cannot be replayed on it, so another backup is needed, as after a gap (B7).
+/// Whether a former leader completed this backup after the point at which `history` left its timeline. The
+/// surviving WAL cannot be replayed on it, so another backup is needed, as after a gap (B7).
 pub(in crate::driver) fn is_abandoned(backup: &Backup, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
@@ -54,21 +55,21 @@ pub(in crate::driver) fn is_abandoned(backup: &Backup, history: &History, size: 
 /// Records that a repository will never get this segment.
 pub(super) async fn record(context: &Context, destination: &Destination, segment: &str, cause: GapCause) {
     let gap = ArchiveGap { last_segment: segment.to_owned(), cause };
-    if extend(&mut context.archiving.gaps(), destination.name(), gap) {
+    if merge_gap(&mut context.archiving.gaps(), destination.name(), gap) {
         tracing::warn!(repository = destination.name(), segment, ?cause, "the archive lacks a segment");
         destination.gap_found.notify_one();
         store(context).await;
     }
 }
 
-/// Forgets the gap of a repository if a backup has closed it. Returns whether a gap remains.
-pub(super) fn review(context: &Context, destination: &Destination, info: &Info) -> bool {
+pub(super) fn forget_if_closed(context: &Context, destination: &Destination, info: &Info) -> bool {
     let mut gaps = context.archiving.gaps();
     gaps.retain(|repository, gap| repository != destination.name() || !is_closed(gap, info));
     gaps.contains_key(destination.name())
 }
 
-/// The segment before `next`, if the archive ends even earlier, with `last`.
+/// Returns the name of the segment before `next`, if that segment is missing because the archive ends with
+/// `last`.
 pub(super) fn missing_before(next: &str, last: &str, size: SegmentSize) -> Option<String> {
     let ((timeline, next), (_, last)) = size.parse_file_name(next).zip(size.parse_file_name(last))?;
     (next > last + 1).then(|| size.file_name(timeline, Lsn((next - 1) * size.bytes())))
@@ -78,8 +79,9 @@ fn is_closed(gap: &ArchiveGap, info: &Info) -> bool {
     info.backup.iter().any(|backup| backup.archive.start.as_ref() > Some(&gap.last_segment))
 }
 
-/// Keeps the later one of two gaps, since the backup that closes it closes both. Returns whether `gap` is the later one.
-fn extend(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
+/// Keeps the later of two gaps, because a backup that closes it closes both. Returns whether `gap` is the
+/// later one.
+fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     let is_later = gaps.get(repository).is_none_or(|known| known.last_segment < gap.last_segment);
     if is_later {
         gaps.insert(repository.to_owned(), gap);
@@ -87,9 +89,10 @@ fn extend(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Returns whether the gaps are stored. A failure is only logged, because WAL must also be dropped when the volume is full.
+/// Returns whether the gaps were stored. A failure is only logged, because dropping WAL must also work on a
+/// full volume.
 async fn store(context: &Context) -> bool {
-    let (file, gaps) = (file(context), context.archiving.gaps().clone());
+    let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {
         tracing::warn!(error = format!("{error:#}"), "cannot store the gaps of the archive");
         return false;
@@ -97,7 +100,7 @@ async fn store(context: &Context) -> bool {
     true
 }
 
-fn file(context: &Context) -> DurableFile<Gaps> {
+fn gaps_file(context: &Context) -> DurableFile<Gaps> {
     DurableFile::new(context.layout.state_directory().join("archive-gaps.json"))
 }
 
@@ -131,7 +134,7 @@ mod tests {
     fn b5_only_a_backup_that_begins_after_the_last_missing_segment_closes_a_gap() {
         let gap = |number| ArchiveGap { last_segment: name(1, number), cause: GapCause::Dropped };
         let mut gaps = Gaps::new();
-        assert!(extend(&mut gaps, "main", gap(9)) && !extend(&mut gaps, "main", gap(7)));
+        assert!(merge_gap(&mut gaps, "main", gap(9)) && !merge_gap(&mut gaps, "main", gap(7)));
         for (start, closes) in
             [(name(1, 8), false), (name(1, 9), false), (name(1, 10), true), (name(2, 4), true)]
         {

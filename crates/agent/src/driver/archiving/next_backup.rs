@@ -1,7 +1,7 @@
 //! Decides which backup is due now, and when the next one will be.
 //!
-//! Only the repository's list of backups counts. A backup that another leader made is not repeated, and a missed
-//! schedule is caught up once.
+//! Only the repository's list of backups counts. A backup that another leader made is not repeated, and a
+//! missed schedule is caught up once.
 
 use api::backups::BackupRequest;
 use api::cron::Cron;
@@ -9,26 +9,26 @@ use api::{BackupType, Schedule};
 use backup::{Info, Kind};
 use jiff::Timestamp;
 
-/// The annotation of a backup that a PostgresBackup asked for: the UID of that object.
-pub(super) const REQUEST: &str = "request";
+/// Key of the annotation that holds the UID of the PostgresBackup that requested a backup.
+pub(super) const REQUEST_ANNOTATION: &str = "request";
 
-/// A backup that is needed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct DueBackup {
     pub(super) kind: Kind,
-    /// UID of the PostgresBackup that it is made for.
+    /// UID of the PostgresBackup that requested it.
     pub(super) request: Option<String>,
 }
 
-/// The backup that is due now: the first one, one after a gap in the archive, or a scheduled or requested one. If
-/// several are due, the largest kind covers the others. `requests` are those without a backup yet.
+/// Returns the backup that is due now: the first one, one after a gap in the archive, or a scheduled or
+/// requested one. If several are due, the largest kind covers the others. `requests` must contain only open
+/// requests.
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,
     schedules: &[Schedule],
     requests: &[BackupRequest],
     now: Timestamp,
-) -> Option<Due> {
+) -> Option<DueBackup> {
     let first = info.last_backup().is_none().then_some(Kind::Full);
     let missed = schedules.iter().filter_map(|schedule| {
         let (kind, last) = (kind_of(schedule.kind), cron(schedule)?.last(now)?);
@@ -39,10 +39,10 @@ pub(super) fn find_due(
     let asked = requests.iter().map(|request| kind_of(request.kind));
     let kind = missed.chain(asked).chain(first).chain(has_gap.then_some(Kind::Incremental)).min()?;
     let request = requests.iter().find(|request| kind <= kind_of(request.kind));
-    Some(Due { kind, request: request.map(|request| request.uid.clone()) })
+    Some(DueBackup { kind, request: request.map(|request| request.uid.clone()) })
 }
 
-/// The requests that no backup in the repository was made for.
+/// Returns the requests that have no backup in the repository yet.
 pub(super) fn open_requests(info: &Info, mut requests: Vec<BackupRequest>) -> Vec<BackupRequest> {
     requests.retain(|request| info.backup.iter().all(|backup| request_of(backup) != Some(&request.uid)));
     requests
@@ -50,15 +50,14 @@ pub(super) fn open_requests(info: &Info, mut requests: Vec<BackupRequest>) -> Ve
 
 /// UID of the PostgresBackup that a backup was made for.
 pub(super) fn request_of(backup: &backup::Backup) -> Option<&String> {
-    backup.annotation.as_ref()?.get(REQUEST)
+    backup.annotation.as_ref()?.get(REQUEST_ANNOTATION)
 }
 
-/// The next time at which a schedule is due.
-pub(super) fn next(schedules: &[Schedule], now: Timestamp) -> Option<Timestamp> {
+pub(super) fn next_due_time(schedules: &[Schedule], now: Timestamp) -> Option<Timestamp> {
     schedules.iter().filter_map(|schedule| cron(schedule)?.next(now)).min()
 }
 
-/// None for an expression that the operator would have refused.
+/// Returns `None` for an invalid expression, which the operator would have refused.
 fn cron(schedule: &Schedule) -> Option<Cron> {
     schedule.cron.parse().ok()
 }
@@ -109,48 +108,43 @@ mod tests {
             |uid: &str, kind| BackupRequest { uid: uid.to_owned(), repository: "main".to_owned(), kind };
         let requests = vec![request("a", BackupType::Incremental), request("b", BackupType::Full)];
         let mut info = made(&[(Kind::Full, "01T00:00")]);
-        let next = |info: &Info, schedules: &[Schedule]| {
+        let next = |info: &Info| {
             let open = open_requests(info, requests.clone());
-            find_due(info, false, schedules, &open, at("24T12:00"))
-                .map(|due| (due.kind, due.request.unwrap()))
+            find_due(info, false, &[], &open, at("24T12:00")).map(|due| (due.kind, due.request.unwrap()))
         };
-        let first = next(&info, &[]);
-        assert_eq!(first, Some((Kind::Full, "a".to_owned())), "the larger one stands in for the smaller one");
+        let first = next(&info);
+        assert_eq!(first, Some((Kind::Full, "a".to_owned())), "a full backup covers an incremental request");
         for (uid, then) in [("a", Some((Kind::Full, "b".to_owned()))), ("b", None)] {
             let mut made = backup(Kind::Full, at("24T11:00"));
-            made.annotation = Some([(REQUEST.to_owned(), uid.to_owned())].into());
+            made.annotation = Some([(REQUEST_ANNOTATION.to_owned(), uid.to_owned())].into());
             info.backup.push(made);
-            assert_eq!(next(&info, &[]), then);
+            assert_eq!(next(&info), then);
         }
     }
 
     /// A weekly full backup on Sundays and an incremental one on every day.
     #[test]
-    fn what_the_repository_has_is_not_made_again_and_what_was_missed_is_made_once() {
+    fn existing_backups_are_not_repeated_and_missed_ones_are_made_once() {
         let schedules = schedules(&[("0 1 * * 0", BackupType::Full), ("0 1 * * *", BackupType::Incremental)]);
         let due = |made_before: &[(Kind, &str)], now| {
             find_due(&made(made_before), false, &schedules, &[], at(now)).map(|due| due.kind)
         };
         let sunday = (Kind::Full, "20T01:00");
-        assert_eq!(due(&[sunday], "20T23:59"), None, "the full one is also the one of its day");
+        assert_eq!(due(&[sunday], "20T23:59"), None, "the full backup also covers its day");
         assert_eq!(due(&[sunday], "21T00:59"), None);
         assert_eq!(due(&[sunday], "21T01:00"), Some(Kind::Incremental));
         assert_eq!(due(&[sunday, (Kind::Incremental, "21T01:00")], "21T01:01"), None);
         assert_eq!(due(&[sunday], "24T12:00"), Some(Kind::Incremental), "three were missed");
-        assert_eq!(
-            due(&[sunday, (Kind::Incremental, "24T12:00")], "24T12:20"),
-            None,
-            "one makes up for them"
-        );
-        assert_eq!(due(&[(Kind::Full, "13T01:00")], "24T12:00"), Some(Kind::Full), "of two, the larger one");
+        assert_eq!(due(&[sunday, (Kind::Incremental, "24T12:00")], "24T12:20"), None, "one covers all three");
+        assert_eq!(due(&[(Kind::Full, "13T01:00")], "24T12:00"), Some(Kind::Full), "the larger of two kinds");
         let later = [(Kind::Full, "13T01:00"), (Kind::Incremental, "24T02:00")];
-        assert_eq!(due(&later, "24T12:00"), Some(Kind::Full), "nothing smaller stands in for it");
+        assert_eq!(due(&later, "24T12:00"), Some(Kind::Full), "a smaller backup does not cover it");
     }
 
     #[test]
     fn the_next_time_is_that_of_any_schedule() {
         let two = schedules(&[("0 1 * * 0", BackupType::Full), ("30 12 * * *", BackupType::Incremental)]);
-        assert_eq!(next(&two, at("24T12:00")), Some(at("24T12:30")));
-        assert_eq!(next(&[], at("24T12:00")), None);
+        assert_eq!(next_due_time(&two, at("24T12:00")), Some(at("24T12:30")));
+        assert_eq!(next_due_time(&[], at("24T12:00")), None);
     }
 }

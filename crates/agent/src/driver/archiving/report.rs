@@ -1,4 +1,4 @@
-//! What people are told of the repository, in the status of the PostgresCluster.
+//! Describes a repository and its backups for the status of the PostgresCluster.
 
 use api::backups::{RunningBackup, StoredBackup};
 use api::{BackupType, Duration, LastBackup, RepositoryStatus};
@@ -6,11 +6,11 @@ use backup::{Backup, Info, Kind};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::next_backup::{Due, request_of};
-use super::standby::STANDBY;
+use super::next_backup::{DueBackup, request_of};
+use super::standby::STANDBY_ANNOTATION;
 
-/// Brings the status up to date with what the repository has, between two backups.
-pub(super) fn describe(info: &Info, status: &mut RepositoryStatus) {
+/// Updates the status from the repository's contents. Call this only while no backup runs.
+pub(super) fn update_status(info: &Info, status: &mut RepositoryStatus) {
     status.running = None;
     let last = info.last_backup();
     status.restorable_until = status.restorable_until.take().max(last.and_then(restorable_from));
@@ -28,8 +28,7 @@ pub(super) fn describe(info: &Info, status: &mut RepositoryStatus) {
     status.backups = Some(info.backup.iter().skip(surplus).filter_map(stored).collect());
 }
 
-/// A backup that has begun.
-pub(super) fn running(due: &Due, percent: Option<u8>) -> RunningBackup {
+pub(super) fn running(due: &DueBackup, percent: Option<u8>) -> RunningBackup {
     RunningBackup { kind: type_of(due.kind), percent: percent.map(i32::from), request: due.request.clone() }
 }
 
@@ -46,12 +45,12 @@ fn stored(backup: &Backup) -> Option<StoredBackup> {
         first_segment: backup.archive.start.clone(),
         last_segment: backup.archive.stop.clone(),
         damaged: backup.error == Some(true),
-        standby: backup.annotation.as_ref().and_then(|all| all.get(STANDBY)).cloned(),
+        standby: backup.annotation.as_ref().and_then(|all| all.get(STANDBY_ANNOTATION)).cloned(),
         request: request_of(backup).cloned(),
     })
 }
 
-/// Its end is known to the second, and it is consistent after that.
+/// A backup is consistent only after its end, which is rounded down to the second.
 fn restorable_from(backup: &Backup) -> Option<Time> {
     time(backup.timestamp.stop.saturating_add(1))
 }
@@ -84,7 +83,7 @@ mod tests {
         let mut backups: Vec<_> = (0..250).map(|hour| backup(Kind::Incremental, at(hour))).collect();
         backups[0].error = Some(true);
         let mut status = RepositoryStatus::default();
-        describe(&Info { backup: backups, ..Info::default() }, &mut status);
+        update_status(&Info { backup: backups, ..Info::default() }, &mut status);
         let shown = status.backups.unwrap();
         assert_eq!(shown.len(), RepositoryStatus::MOST);
         assert_eq!(shown.last().unwrap().name, status.last_backup.unwrap().name);
@@ -93,7 +92,7 @@ mod tests {
         let earliest = status.restorable_from.unwrap().0;
         assert_eq!(earliest.to_string(), "2026-12-24T01:00:11Z", "the first one is damaged");
         let mut status = RepositoryStatus::default();
-        describe(&Info::default(), &mut status);
+        update_status(&Info::default(), &mut status);
         assert_eq!(status.backups, Some(Vec::new()), "known to be none");
     }
 }

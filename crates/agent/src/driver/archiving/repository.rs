@@ -1,4 +1,4 @@
-//! pgBackRest for one repository of the spec, with what its Secrets say now.
+//! Configures pgBackRest for one repository of the spec, with the current contents of its Secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,10 +14,10 @@ use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
 use crate::driver::archive_state::destination::Destination;
 use crate::driver::context::Context;
 
-/// More processes than that help nobody, and PostgreSQL needs the processor, too.
-const MOST_PROCESSES: usize = 4;
+/// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
+const MAX_PROCESSES: usize = 4;
 
-/// Opens this cluster's directory in a repository. Each `task` has lock files of its own, so that archiving can
+/// Opens this cluster's directory in a repository. Each `task` has its own lock files, so that archiving can
 /// reconnect while a backup waits for its WAL.
 pub(super) async fn open_own(
     context: &Context,
@@ -30,8 +30,8 @@ pub(super) async fn open_own(
     configure(context, repository, &subdirectory, standby).await
 }
 
-/// Opens the directory of `cluster` in a repository, or without one the directory above all clusters. The configuration
-/// is written into `subdirectory`.
+/// Opens the directory of `cluster` in a repository, or the parent directory of all clusters for `None`. The
+/// configuration is written into `subdirectory`.
 pub(in crate::driver) async fn open(
     context: &Context,
     repository: &Repository,
@@ -47,23 +47,22 @@ async fn configure(
     subdirectory: &str,
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
-    let installation = context.archiving.installation.as_ref().context("this pod has no pgBackRest")?;
+    let installation = context.archiving.installation.clone().context("this pod has no pgBackRest")?;
     let server = Server {
         standby,
         data: context.layout.data(),
         socket: context.layout.socket_directory().to_owned(),
         port: context.layout.port(),
-        processes: std::thread::available_parallelism().map_or(1, |all| (all.get() / 2).min(MOST_PROCESSES)),
+        processes: std::thread::available_parallelism().map_or(1, |all| (all.get() / 2).min(MAX_PROCESSES)),
     };
     let directory = context.archiving.directory.join(subdirectory);
-    let (installation, directory) = (installation.clone(), directory);
     let configured = tokio::task::spawn_blocking(move || {
         PgBackRest::configure(&installation, &directory, &repository, &server)
     });
     Ok(configured.await??)
 }
 
-/// Reads the Secrets that it names.
+/// Reads the Secrets that the repository names, and returns it with its credentials.
 async fn read(
     context: &Context,
     repository: &Repository,
@@ -97,7 +96,7 @@ fn with_credentials(
 ) -> anyhow::Result<Store> {
     let secret = |key| credentials.text(key).map(Secret::new);
     Ok(match store {
-        // The Service has the name of the Secret.
+        // The repository host's Service has the same name as its Secret.
         api::Store::Volume(_) => Store::Host(Remote {
             host: names::service_host(credentials.name, namespace),
             port: ports::BACKUP,
@@ -134,7 +133,8 @@ fn with_credentials(
     })
 }
 
-/// B1: the path has the cluster's UID, because a restored or cloned cluster has the system identifier of its original.
+/// The path contains the cluster's UID, because a restored or cloned cluster has the same system identifier
+/// as its original (B1).
 fn path(prefix: Option<&str>, cluster: Option<&str>) -> String {
     let path = Path::new("/").join(prefix.unwrap_or_default());
     cluster.map_or(path.clone(), |cluster| path.join(cluster)).display().to_string()

@@ -1,6 +1,7 @@
-//! Answers the `archive_command` of PostgreSQL, which asks for one file after another (`crate::archive_command`).
+//! Answers PostgreSQL's `archive_command`, which asks the agent to archive one file at a time
+//! (`crate::archive_command`).
 //!
-//! When a connection closes, its request is abandoned: PostgreSQL is about to stop.
+//! A request is abandoned when its connection closes, because that means that PostgreSQL is about to stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +15,24 @@ use tokio::time::MissedTickBehavior;
 
 use super::gaps;
 use crate::archive_command::DONE;
-use crate::driver::archive_state::duty::{Verdict, judge};
+use crate::driver::archive_state::duty::{Verdict, verdict_for};
 use crate::driver::context::Context;
 
-/// The pause after an error of the socket.
-const PAUSE: Duration = Duration::from_secs(5);
-/// How often the space of waiting segments is measured.
-const MEASURE: Duration = Duration::from_secs(2);
+const SOCKET_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the size of the unarchived segments is checked against its limit.
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Listens for as long as the runtime lives.
+/// Never returns.
 pub(super) async fn serve(context: Arc<Context>) {
     let listener = loop {
         match listen(&context) {
             Ok(listener) => break listener,
             Err(error) => {
-                tracing::warn!(error = format!("{error:#}"), "PostgreSQL cannot ask for its archive");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "the socket for archive_command has failed, so WAL is not archived"
+                );
+                tokio::time::sleep(SOCKET_RETRY_INTERVAL).await;
             }
         }
     };
@@ -39,8 +42,8 @@ pub(super) async fn serve(context: Arc<Context>) {
                 tokio::spawn(answer(Arc::clone(&context), stream));
             }
             Err(error) => {
-                tracing::warn!(%error, "PostgreSQL cannot ask for its archive");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(%error, "the socket for archive_command has failed, so WAL is not archived");
+                tokio::time::sleep(SOCKET_RETRY_INTERVAL).await;
             }
         }
     }
@@ -63,9 +66,9 @@ async fn answer(context: Arc<Context>, stream: UnixStream) {
     }
     let mut rest = String::new();
     tokio::select! {
-        () = archive(&context, file.trim_end()) => {
+        () = wait_until_removable(&context, file.trim_end()) => {
             if let Err(error) = write.write_all(DONE.as_bytes()).await {
-                tracing::debug!(%error, "PostgreSQL does not wait for its archive any more");
+                tracing::debug!(%error, "archive_command has closed its connection before the answer");
             }
         }
         _ = read.read_line(&mut rest) => {}
@@ -73,16 +76,16 @@ async fn answer(context: Arc<Context>, stream: UnixStream) {
 }
 
 /// Returns when PostgreSQL may remove the file.
-async fn archive(context: &Context, file: &str) {
+async fn wait_until_removable(context: &Context, file: &str) {
     let mut duties = context.archiving.duty.subscribe();
     let mut destinations = context.archiving.destinations.subscribe();
     for destination in &*destinations.borrow() {
         destination.wal_ready.notify_one();
     }
-    let mut measure = tokio::time::interval(MEASURE);
+    let mut measure = tokio::time::interval(BACKLOG_CHECK_INTERVAL);
     measure.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let verdict = judge(&duties.borrow_and_update(), file);
+        let verdict = verdict_for(&duties.borrow_and_update(), file);
         let all = destinations.borrow_and_update().clone();
         let lacking: Vec<_> = all.iter().filter(|it| !it.state().settled.contains(file)).collect();
         if verdict == Verdict::Done || (verdict == Verdict::Push && !all.is_empty() && lacking.is_empty()) {
@@ -95,10 +98,10 @@ async fn archive(context: &Context, file: &str) {
         }
         let advances = verdict == Verdict::Push
             && (all.is_empty() || lacking.iter().any(|it| it.state().archive_problem.is_none()));
-        if is_too_much(context, advances).await {
+        if is_backlog_too_large(context, advances).await {
             tracing::warn!(
                 file,
-                "dropped, because the WAL that waits for the archive takes its share of the volume"
+                "a WAL file is dropped unarchived, because unarchived WAL exceeds its share of the volume"
             );
             if context.known_segment_size.get().is_some_and(|size| size.parse_file_name(file).is_some()) {
                 for destination in lacking {
@@ -110,9 +113,9 @@ async fn archive(context: &Context, file: &str) {
     }
 }
 
-/// Whether unarchived segments exceed their share of the volume, which equals the share for absent standbys. An archive
-/// that still `advances` gets 50% more, to catch up after a burst of writes (B5).
-async fn is_too_much(context: &Context, advances: bool) -> bool {
+/// Whether unarchived segments exceed their share of the volume, which equals the share for absent standbys.
+/// An archive that still `advances` gets 50% more, so that it can catch up after a burst of writes (B5).
+async fn is_backlog_too_large(context: &Context, advances: bool) -> bool {
     let (Some(retention), Some(size)) = (context.retention(), context.known_segment_size.get().copied())
     else {
         return false;

@@ -1,7 +1,8 @@
-//! Backups that read the files of a standby.
+//! Supports backups that read the files of a standby.
 //!
-//! The leader still runs pgBackRest, so that a repository has one writer. A server beside the standby reads, compresses
-//! and encrypts the files for it. pgBackRest keeps a session on the standby, so a backup fails if that restarts.
+//! The leader still runs pgBackRest, so that a repository has only one writer. A pgBackRest server in the
+//! standby's pod reads, compresses and encrypts the files. pgBackRest keeps a session on the standby, so a
+//! backup fails if the standby restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,32 +16,34 @@ use ha::{Condition, MemberName};
 use crate::clock;
 use crate::driver::cluster_config::ClusterConfig;
 use crate::driver::context::Context;
+use crate::driver::peer_presence::is_present;
 
-/// The annotation of a backup with the name of its standby.
-pub(super) const STANDBY: &str = "standby";
-/// The pause before a server that has ended is started again.
-const PAUSE: Duration = Duration::from_secs(10);
-/// A standby that was silent for so long is not chosen.
-const SILENT: Duration = Duration::from_secs(5);
+/// Key of the annotation that names the standby that a backup was read from.
+pub(super) const STANDBY_ANNOTATION: &str = "standby";
+const SERVER_RESTART_DELAY: Duration = Duration::from_secs(10);
 
-fn is_wanted(config: &ClusterConfig) -> bool {
+fn prefers_standby(config: &ClusterConfig) -> bool {
     config.settings.as_ref().and_then(|it| it.backup.as_ref()).is_some_and(api::Backup::prefers_standby)
 }
 
-/// Runs the server while the spec asks for it. It starts anew with each certificate. Never returns.
+/// Runs the pgBackRest server while the spec asks for it, and restarts it when a certificate changes. Never
+/// returns.
 pub(super) async fn keep_serving(context: Arc<Context>) {
     let mut config = context.cluster_config.subscribe();
-    while config.wait_for(|it| is_wanted(it) && it.acknowledgement.is_some()).await.is_ok() {
+    while config.wait_for(|it| prefers_standby(it) && it.acknowledgement.is_some()).await.is_ok() {
         let certificates = config.borrow().acknowledgement.clone();
         let serving = async {
             if let Err(error) = serve(&context).await {
-                tracing::warn!(error = format!("{error:#}"), "no backup can read the files of this member");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "the pgBackRest server has failed, so no backup can read from this standby"
+                );
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(SERVER_RESTART_DELAY).await;
         };
         tokio::select! {
             () = serving => {}
-            _ = config.wait_for(|it| !is_wanted(it) || it.acknowledgement != certificates) => {}
+            _ = config.wait_for(|it| !prefers_standby(it) || it.acknowledgement != certificates) => {}
         }
     }
 }
@@ -55,17 +58,18 @@ async fn serve(context: &Context) -> anyhow::Result<()> {
     anyhow::bail!("the server of pgBackRest has ended: {status}")
 }
 
-/// The standby for the next backup: the last one by name of those that stream, if the spec asks for one. A
-/// standby in whose files an earlier backup has found damage is left out.
-pub(super) fn choose(context: &Context, earlier: &[StoredBackup]) -> Option<MemberName> {
+/// Chooses the standby for the next backup, if the spec asks for one: the streaming standby with the highest
+/// name. Skips standbys in whose files an earlier backup has found damage.
+pub(super) fn choose_standby(context: &Context, earlier: &[StoredBackup]) -> Option<MemberName> {
     let mut streaming = context.channel.heard().into_iter().filter(|(name, peer)| {
         let is_damaged =
             StoredBackup::sources_of_damage(earlier).any(|it| it.standby.as_ref() == Some(&name.0));
-        let said = &peer.announcement;
-        let follows = said.condition == Condition::Standby && said.streams_from == Some(context.member());
-        follows && !is_damaged && !said.terminating && clock::now().since(peer.heard_at) < SILENT
+        let announced = &peer.announcement;
+        let follows =
+            announced.condition == Condition::Standby && announced.streams_from == Some(context.member());
+        follows && !is_damaged && !announced.terminating && is_present(peer, clock::now())
     });
-    streaming.next_back().map(|(name, _)| name).filter(|_| is_wanted(&context.cluster_config.get()))
+    streaming.next_back().map(|(name, _)| name).filter(|_| prefers_standby(&context.cluster_config.get()))
 }
 
 pub(super) async fn server_of(context: &Context, standby: &MemberName) -> anyhow::Result<Remote> {

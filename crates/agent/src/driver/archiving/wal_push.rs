@@ -1,7 +1,7 @@
 //! Pushes the leader's finished WAL to one repository, in order.
 //!
-//! PostgreSQL asks for one file at a time and waits until every repository has it. So this task lists the finished files
-//! itself, and goes ahead while another repository is unreachable.
+//! PostgreSQL asks for one file at a time and waits until every repository has it. So this task lists the
+//! finished files itself, and can run ahead while another repository is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +18,15 @@ use tokio::time::Instant;
 
 use super::{gaps, repository};
 use crate::driver::archive_state::destination::Destination;
-use crate::driver::archive_state::duty::{Verdict, judge};
+use crate::driver::archive_state::duty::{Verdict, verdict_for};
 use crate::driver::context::Context;
 
-/// After a failure: the first pause and the longest.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// How often finished files are listed while PostgreSQL asks for none.
-const POLL: Duration = Duration::from_secs(2);
-/// How often the status gets the end of the archive. Each time is a write to the API server.
-const REPORT: Duration = Duration::from_secs(300);
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// How often finished files are listed while PostgreSQL sends no request.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the end of the archive is updated in the status. Each update is a write to the API server.
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
 struct Pusher<'a> {
     context: &'a Context,
@@ -37,7 +36,7 @@ struct Pusher<'a> {
     reported: Option<Instant>,
 }
 
-/// Never returns. After each failure it reads the Secrets again, so that a correction needs no restart.
+/// Never returns. Reads the Secrets again after each failure, so that correcting them needs no restart.
 pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destination>, timeline: Timeline) {
     let mut pusher = Pusher::new(&context, &destination, timeline);
     loop {
@@ -48,7 +47,7 @@ pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destina
         }
         destination.set_connected(false);
         tokio::time::sleep(pusher.pause).await;
-        pusher.pause = (pusher.pause * 2).min(LONGEST_PAUSE);
+        pusher.pause = (pusher.pause * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -64,7 +63,7 @@ pub(super) async fn push_once(
 
 impl<'a> Pusher<'a> {
     fn new(context: &'a Context, destination: &'a Destination, timeline: Timeline) -> Self {
-        Self { context, destination, timeline, pause: FIRST_PAUSE, reported: None }
+        Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None }
     }
 
     /// Returns without an error when a backup has failed and the repository should be checked again.
@@ -76,7 +75,7 @@ impl<'a> Pusher<'a> {
             self.report_success();
             tokio::select! {
                 () = self.destination.wal_ready.notified() => {}
-                () = tokio::time::sleep(POLL) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 () = self.destination.backup_failed.notified() => return Ok(()),
             }
         }
@@ -106,7 +105,8 @@ impl<'a> Pusher<'a> {
         let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
-        // PostgreSQL offers a history file only once. A repository that is added later cannot be restored without it.
+        // PostgreSQL offers a history file only once. A repository that is added later cannot be restored
+        // without it.
         let history = self.context.layout.wal().join(timeline_history::file_name(self.timeline));
         if tokio::fs::try_exists(&history).await? {
             repository.push(&history).await?;
@@ -117,14 +117,15 @@ impl<'a> Pusher<'a> {
 
     async fn is_needed(&self, file: &str, size: SegmentSize) -> anyhow::Result<bool> {
         let layout = &self.context.layout;
-        let verdict = judge(&self.context.archiving.duty.borrow(), file);
+        let verdict = verdict_for(&self.context.archiving.duty.borrow(), file);
         // The file may have been dropped since it was listed.
         if verdict == Verdict::Done || !is_waiting(layout, file).await? {
             return Ok(false);
         }
         let earlier = size.parse_file_name(file).filter(|(timeline, _)| *timeline < self.timeline);
         let Some((timeline, number)) = earlier else { return Ok(true) };
-        // The segment in which an earlier timeline ends differs from member to member, like a `.partial` file (B4).
+        // The segment in which an earlier timeline ends differs from member to member, like a `.partial` file
+        // (B4).
         let fork = History::load(&layout.wal(), self.timeline)?.and_then(|history| history.fork_of(timeline));
         Ok(fork.is_none_or(|fork| size.segment(fork) != number))
     }
@@ -157,12 +158,12 @@ impl<'a> Pusher<'a> {
     }
 
     fn report_success(&mut self) {
-        self.pause = FIRST_PAUSE;
+        self.pause = MIN_BACKOFF;
         self.destination.set_connected(true);
         let mut state = self.destination.state();
         state.archive_problem = None;
         let until = state.archived_until.map(Time);
-        let is_due = self.reported.is_none_or(|reported| reported.elapsed() >= REPORT);
+        let is_due = self.reported.is_none_or(|reported| reported.elapsed() >= REPORT_INTERVAL);
         if is_due && until > state.status.restorable_until {
             (state.status.restorable_until, state.status.last_segment) = (until, state.last_segment.clone());
             self.reported = Some(Instant::now());

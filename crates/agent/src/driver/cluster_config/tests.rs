@@ -1,15 +1,18 @@
-//! What released versions kept on a volume is used at the start, without the API server.
+//! Tests that the agent starts, without the API server, from the files that released versions left on a
+//! volume.
 
 use std::net::Ipv4Addr;
 
 use pki::{Authority, Leaf};
 
-use super::super::parameters::Parameters;
+use super::certificates::{TlsIdentity, parse_identity};
+use super::credentials::parse_credentials;
 use super::*;
+use crate::driver::parameters::Parameters;
 use crate::peers::ChannelOptions;
 use crate::samples::{assert_kept, read, samples, text};
 
-/// A channel that talks to nobody.
+/// A channel without peers.
 fn channel() -> Channel {
     let options = ChannelOptions {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
@@ -23,12 +26,18 @@ fn channel() -> Channel {
     Channel::bind(options).unwrap()
 }
 
-/// Where released versions kept something beside the promise.
-fn kept() -> Vec<PathBuf> {
+/// The `kept` directories in the sample volumes of released versions.
+fn kept_directories() -> Vec<PathBuf> {
     let volumes = samples("volumes").into_iter().map(|volume| volume.join("matriarch/kept"));
     let found: Vec<_> = volumes.filter(|kept| kept.is_dir()).collect();
     assert!(!found.is_empty());
     found
+}
+
+async fn load_copies(places: &ConfigPaths) -> ClusterConfig {
+    let watcher = ClusterConfigWatch { known: watch::Sender::default(), places: places.clone() };
+    watcher.load_copies(&channel()).await;
+    watcher.get()
 }
 
 #[tokio::test]
@@ -36,7 +45,7 @@ async fn kept_settings_and_certificates_are_used() {
     let now = jiff::Timestamp::now();
     let authority = Authority::create("orders", now).unwrap();
     let issued = authority.issue(&Leaf::client("any"), now).unwrap();
-    for released in kept() {
+    for released in kept_directories() {
         let directory = tempfile::tempdir().unwrap();
         let places =
             ConfigPaths { memory: directory.path().join("tls"), kept: directory.path().join("kept") };
@@ -54,14 +63,9 @@ async fn kept_settings_and_certificates_are_used() {
             identity.authority = authority.certificate_pem().to_owned();
             std::fs::write(places.kept_path(&name), serde_json::to_vec(&identity).unwrap()).unwrap();
         }
-        // The first agent finds them where the released one left them, the next one where the first did.
+        // The first start moves the certificates to the memory volume, and the second start finds them there.
         for _ in 0..2 {
-            let files = ClusterConfigWatch {
-                known: watch::Sender::new(ClusterConfig::default()),
-                places: places.clone(),
-            };
-            files.load_copies(&channel()).await;
-            let known = files.get();
+            let known = load_copies(&places).await;
             assert!(known.settings.is_some() && known.settings_refused.is_none());
             assert!(known.server_ready && known.client_ready && known.acknowledgement.is_some());
             let left: Vec<_> =
@@ -76,15 +80,13 @@ async fn a_key_that_could_not_be_copied_stays_where_it_was() {
     let directory = tempfile::tempdir().unwrap();
     let places = ConfigPaths { memory: directory.path().join("missing"), kept: directory.path().to_owned() };
     std::fs::write(places.kept_path("peer.json"), "half").unwrap();
-    let files =
-        ClusterConfigWatch { known: watch::Sender::new(ClusterConfig::default()), places: places.clone() };
-    files.load_copies(&channel()).await;
+    load_copies(&places).await;
     assert!(places.kept_path("peer.json").exists());
 }
 
 #[test]
 fn kept_parameters_are_used() {
-    for released in kept() {
+    for released in kept_directories() {
         let state = Parameters::load(released.join("parameters.json")).get();
         for (name, value) in [("parameters.json", &state.accepted), ("parameters.proved.json", &state.proved)]
         {
@@ -99,10 +101,10 @@ fn secrets_of_a_released_operator_are_read() {
     for cluster in samples("clusters") {
         let secret = |name: &str| read::<Secret>(&cluster.join(format!("secret-{name}.json")));
         for kind in CertificateKind::ALL {
-            assert!(identity(&secret(&format!("{}-tls", kind.name()))).is_some());
+            assert!(parse_identity(&secret(&format!("{}-tls", kind.name()))).is_some());
         }
         let (app, superuser) =
-            (credentials(&secret("app")).unwrap(), credentials(&secret("superuser")).unwrap());
+            (parse_credentials(&secret("app")).unwrap(), parse_credentials(&secret("superuser")).unwrap());
         assert!(app.database.is_some() && superuser.user == "postgres" && app.password == superuser.password);
     }
 }

@@ -1,22 +1,21 @@
-use super::super::fixtures::{id, peer, primary, record, standby, view};
-use super::*;
+//! Tests the duration, the reason and the lost bytes that are reported for a failover.
 
-use ha::Timeline;
 use ha::record::Handover;
 
-fn seconds(n: u64) -> Instant {
-    Instant(n * 1_000_000_000)
-}
+use super::*;
+use crate::driver::fixtures::{id, peer, primary, record, seconds, standby, view};
 
 fn because(reason: Reason) -> Decision {
     Decision { because: vec![reason], suspects: Some(Epoch(1)), ..Decision::default() }
 }
 
-fn wall() -> Time {
-    Time(jiff::Timestamp::UNIX_EPOCH)
+impl FailoverObserver {
+    fn observe_at(&mut self, second: u64, view: &View, decision: &Decision) {
+        self.observe(view, decision, seconds(second), Time(jiff::Timestamp::UNIX_EPOCH));
+    }
 }
 
-/// The record after `pg-0` won over `pg-1` from timeline 1 at 5000.
+/// The record after `pg-0` has taken over from `pg-1`, forking from timeline 1 at LSN 5000.
 fn won(asynchronous: bool) -> Record {
     let mut won = record(0, 2);
     (won.timeline, won.fork_lsn) = (Timeline(2), Some(Lsn(5000)));
@@ -36,18 +35,18 @@ fn following(asynchronous: bool, flushed: u64) -> View {
 }
 
 #[test]
-fn a_silent_leader_is_lost_since_its_last_sign_of_life_until_the_gate_is_open() {
+fn a_failover_lasts_from_the_last_announcement_until_the_gate_opens() {
     let mut failovers = FailoverObserver::default();
     let following = following(false, 9000);
-    failovers.observe(&following, &Decision::default(), seconds(10), wall());
-    failovers.observe(&following, &because(Reason::LeaderSilent { millis: 2000 }), seconds(12), wall());
-    failovers.observe(&following, &because(Reason::LeaderSilent { millis: 2500 }), seconds(13), wall());
+    failovers.observe_at(10, &following, &Decision::default());
+    failovers.observe_at(12, &following, &because(Reason::LeaderSilent { millis: 2000 }));
+    failovers.observe_at(13, &following, &because(Reason::LeaderSilent { millis: 2500 }));
     let promoted = view(won(false), primary(Gate::Closed));
-    failovers.observe(&promoted, &Decision::default(), seconds(14), wall());
-    assert_eq!(failovers.last(), None, "nobody is served yet");
+    failovers.observe_at(14, &promoted, &Decision::default());
+    assert_eq!(failovers.last(), None, "the gate is still closed");
     let open = view(won(false), primary(Gate::Open));
-    failovers.observe(&open, &Decision::default(), seconds(15), wall());
-    failovers.observe(&open, &Decision::default(), seconds(99), wall());
+    failovers.observe_at(15, &open, &Decision::default());
+    failovers.observe_at(99, &open, &Decision::default());
     let last = failovers.last().unwrap();
     assert_eq!((last.from.as_deref(), last.to.as_str()), (Some("pg-1"), "pg-0"));
     assert_eq!((last.duration_ms, last.lost_bytes), (Some(5000), Some(0)), "quorum loses nothing");
@@ -55,57 +54,57 @@ fn a_silent_leader_is_lost_since_its_last_sign_of_life_until_the_gate_is_open() 
 }
 
 #[test]
-fn a_suspicion_that_passed_is_forgotten_and_a_planned_change_is_called_so() {
+fn a_switchover_after_a_withdrawn_suspicion_is_reported_as_planned() {
     let mut failovers = FailoverObserver::default();
     let mut following = following(false, 9000);
-    failovers.observe(&following, &because(Reason::LeaderReleased), seconds(1), wall());
-    failovers.observe(&following, &Decision::default(), seconds(2), wall());
+    failovers.observe_at(1, &following, &because(Reason::LeaderReleased));
+    failovers.observe_at(2, &following, &Decision::default());
     let RecordView::Known { record, .. } = &mut following.record else { panic!() };
     record.handover = Some(Handover { to: None });
-    failovers.observe(&following, &Decision::default(), seconds(50), wall());
-    failovers.observe(&following, &because(Reason::LeaderReleased), seconds(51), wall());
+    failovers.observe_at(50, &following, &Decision::default());
+    failovers.observe_at(51, &following, &because(Reason::LeaderReleased));
     let open = view(won(false), primary(Gate::Open));
-    failovers.observe(&open, &Decision::default(), seconds(52), wall());
+    failovers.observe_at(52, &open, &Decision::default());
     let last = failovers.last().unwrap();
     assert_eq!((last.reason.as_str(), last.duration_ms), ("planned hand-over", Some(2000)));
 }
 
 #[test]
-fn asynchronous_loss_is_what_the_leader_had_said_and_then_what_it_shows() {
+fn asynchronous_loss_is_updated_when_the_former_leader_returns() {
     let mut failovers = FailoverObserver::default();
-    failovers.observe(&following(true, 5300), &Decision::default(), seconds(1), wall());
-    failovers.observe(&following(true, 5100), &because(Reason::LeaderReleased), seconds(2), wall());
+    failovers.observe_at(1, &following(true, 5300), &Decision::default());
+    failovers.observe_at(2, &following(true, 5100), &because(Reason::LeaderReleased));
     let mut open = view(won(true), primary(Gate::Open));
-    failovers.observe(&open, &Decision::default(), seconds(3), wall());
+    failovers.observe_at(3, &open, &Decision::default());
     assert_eq!(failovers.last().unwrap().lost_bytes, Some(300));
     let back = |timeline| {
         peer(1, move |said| (said.timeline, said.flushed) = (Some(Timeline(timeline)), Some(Lsn(5700))))
     };
     open.peers.extend([back(2)]);
-    failovers.observe(&open, &Decision::default(), seconds(4), wall());
+    failovers.observe_at(4, &open, &Decision::default());
     assert_eq!(failovers.last().unwrap().lost_bytes, Some(300), "it follows the new timeline");
     open.peers.extend([back(1)]);
-    failovers.observe(&open, &Decision::default(), seconds(5), wall());
+    failovers.observe_at(5, &open, &Decision::default());
     assert_eq!(failovers.last().unwrap().lost_bytes, Some(700));
 }
 
 #[test]
-fn what_was_not_seen_is_not_invented() {
+fn unobserved_values_are_left_out() {
     let mut failovers = FailoverObserver::default();
     let open = view(won(true), primary(Gate::Open));
-    failovers.observe(&open, &Decision::default(), seconds(3), wall());
-    assert_eq!(failovers.last(), None, "a restarted agent leaves what the status says");
+    failovers.observe_at(3, &open, &Decision::default());
+    assert_eq!(failovers.last(), None, "a restarted agent keeps the stored status");
     let mut silent = following(true, 1);
     silent.peers.clear();
-    failovers.observe(&silent, &Decision::default(), seconds(4), wall());
-    failovers.observe(&open, &Decision::default(), seconds(5), wall());
+    failovers.observe_at(4, &silent, &Decision::default());
+    failovers.observe_at(5, &open, &Decision::default());
     let last = failovers.last().unwrap();
     assert_eq!((last.duration_ms, last.lost_bytes), (None, None));
     assert_eq!(id(1).name.0, last.from.clone().unwrap());
 }
 
 #[test]
-fn a_forced_promotion_tells_what_is_known_to_be_lost() {
+fn a_forced_promotion_reports_the_known_loss() {
     let mut forced = won(false);
     let kept = ha::Position { timeline: Timeline(1), lsn: Lsn(5000) };
     forced.data_loss = Some(DataLoss {
@@ -121,19 +120,19 @@ fn a_forced_promotion_tells_what_is_known_to_be_lost() {
         if flushed.is_none() {
             following.peers.clear();
         }
-        failovers.observe(&following, &because(Reason::LeaderSilent { millis: 2000 }), seconds(1), wall());
+        failovers.observe_at(1, &following, &because(Reason::LeaderSilent { millis: 2000 }));
         let open = view(forced.clone(), primary(Gate::Open));
-        failovers.observe(&open, &Decision::default(), seconds(9), wall());
+        failovers.observe_at(9, &open, &Decision::default());
         let last = failovers.last().unwrap();
         assert_eq!(last.lost_bytes, Some(lost));
         assert!(last.reason.contains("forced"), "{}", last.reason);
     }
-    // A later term on another timeline lost nothing more.
+    // A later term on another timeline does not report the loss again.
     let mut later = forced.clone();
     (later.epoch, later.timeline) = (Epoch(3), Timeline(3));
     later.remember_term(Some(Timeline(2)));
     let mut failovers = FailoverObserver::default();
-    failovers.observe(&following(false, 9000), &Decision::default(), seconds(1), wall());
-    failovers.observe(&view(later, primary(Gate::Open)), &Decision::default(), seconds(9), wall());
+    failovers.observe_at(1, &following(false, 9000), &Decision::default());
+    failovers.observe_at(9, &view(later, primary(Gate::Open)), &Decision::default());
     assert_eq!(failovers.last().unwrap().lost_bytes, Some(0));
 }

@@ -1,7 +1,6 @@
-//! Which pods should be in which slice.
+//! Computes which pods belong in the EndpointSlices of `pgwrite` and `pgread`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use api::MemberSettings;
 use api::names::{labels, ports};
@@ -10,10 +9,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kubernetes::endpoint_slices::{IpFamily, Route, Target};
 use kubernetes::pods::PodFacts;
 
-/// A standby that was not heard for this long is taken out of `pgread`.
-const SILENT: Duration = Duration::from_secs(5);
+use crate::driver::peer_presence::is_present;
 
-/// Both Services' routes.
 #[derive(Debug, Clone)]
 pub(super) struct DesiredRoutes {
     pub(super) write: Route,
@@ -21,7 +18,6 @@ pub(super) struct DesiredRoutes {
     pub(super) families: Vec<IpFamily>,
 }
 
-/// The routes of this cluster's Services.
 pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: &str) -> DesiredRoutes {
     let owner = OwnerReference {
         api_version: format!("{}/{}", api::GROUP, api::VERSION),
@@ -64,21 +60,19 @@ impl<'a> ServingLeader<'a> {
     }
 }
 
-/// Whether the record names this boot.
 fn names_this_boot(record: &Record, view: &View) -> bool {
     record.leader.as_ref().is_some_and(|leader| {
         leader.member() == view.member && leader.boot == view.boot && leader.pod_uid == view.pod_uid
     })
 }
 
-/// The epoch that this boot leads or is about to lead, if `pgwrite` does not show it yet.
+/// Returns the epoch that this boot leads or is about to lead, if `pgwrite` does not show it yet.
 pub(super) fn epoch_to_publish(view: &View) -> Option<Epoch> {
     let RecordView::Known { record, .. } = &view.record else { return None };
     (names_this_boot(record, view) && view.route != ha::Route::Here { epoch: record.epoch })
         .then_some(record.epoch)
 }
 
-/// The newest epoch that this member has heard of.
 pub(super) fn known_epoch(view: &View) -> Epoch {
     match &view.record {
         RecordView::Known { record, .. } => record.epoch,
@@ -86,7 +80,8 @@ pub(super) fn known_epoch(view: &View) -> Epoch {
     }
 }
 
-/// The standbys that stream within `maxLag`, by name.
+/// Returns the targets of `pgread`, sorted by name: the standbys that stream within `maxLag`, and the leader
+/// if the spec includes it.
 pub(super) fn readers(
     leading: &ServingLeader<'_>,
     view: &View,
@@ -113,7 +108,7 @@ pub(super) fn readers(
         let serves = peer.announcement.condition == Condition::Standby
             && sender.streaming
             && lag <= wanted.services.read_max_lag_bytes
-            && now.since(peer.heard_at) < SILENT
+            && is_present(peer, now)
             && !pod.terminating
             && !peer.announcement.terminating;
         if serves {
@@ -133,8 +128,8 @@ pub(super) fn readers(
 mod tests {
     use ha::{Incarnation, Lsn, Walsender};
 
-    use super::super::super::fixtures;
     use super::*;
+    use crate::driver::fixtures;
 
     const MAX_LAG: u64 = 1000;
     const NOW: Instant = Instant(60_000_000_000);
@@ -170,18 +165,18 @@ mod tests {
     }
 
     /// All inputs of `readers`; each case changes one of them.
-    struct Seen {
+    struct ReaderInputs {
         view: View,
         primary: Primary,
         wanted: MemberSettings,
         pods: BTreeMap<String, PodFacts>,
     }
 
-    fn readers_of(change: impl FnOnce(&mut Seen)) -> Vec<String> {
+    fn readers_of(change: impl FnOnce(&mut ReaderInputs)) -> Vec<String> {
         let record = fixtures::record(0, 1);
         let postgres = fixtures::primary(Gate::Open);
         let Postgres::Primary(primary) = postgres.clone() else { unreachable!("a primary") };
-        let mut seen = Seen {
+        let mut seen = ReaderInputs {
             view: fixtures::view(record.clone(), postgres),
             primary: *primary,
             wanted: wanted(),
@@ -207,16 +202,16 @@ mod tests {
         readers.into_iter().map(|target| target.pod).collect()
     }
 
-    fn sender_of_one(seen: &mut Seen) -> &mut Walsender {
+    fn sender_1(seen: &mut ReaderInputs) -> &mut Walsender {
         seen.primary.walsenders.get_mut(&Incarnation(1)).unwrap()
     }
 
-    fn of_one(seen: &mut Seen) -> &mut ha::Peer {
+    fn peer_1(seen: &mut ReaderInputs) -> &mut ha::Peer {
         seen.view.peers.get_mut(&MemberName("pg-1".into())).unwrap()
     }
 
     #[test]
-    fn k4_nothing_else_is_said_before_pgwrite_leads_here() {
+    fn k4_nothing_else_is_published_before_pgwrite_points_here() {
         let mut view = fixtures::view(fixtures::record(0, 1), fixtures::primary(Gate::Open));
         for route in [ha::Route::Unknown, ha::Route::Elsewhere, ha::Route::Here { epoch: Epoch(7) }] {
             view.route = route;
@@ -226,41 +221,33 @@ mod tests {
         assert!(ServingLeader::of(&view).is_some());
         assert_eq!(epoch_to_publish(&view), None);
         view.route = ha::Route::Elsewhere;
-        assert_eq!(epoch_to_publish(&view), Some(Epoch(1)), "before it leads here, it is looked at");
+        assert_eq!(epoch_to_publish(&view), Some(Epoch(1)), "the slice is prefetched before it points here");
         view.route = ha::Route::Here { epoch: Epoch(1) };
         view.postgres = fixtures::primary(Gate::Closed);
         assert!(ServingLeader::of(&view).is_none(), "nor before the gate is open");
     }
 
     #[test]
-    fn k1_pgread_leads_to_whoever_streams_within_max_lag_and_nobody_else() {
-        type Change = fn(&mut Seen);
+    fn k1_pgread_contains_only_standbys_that_stream_within_max_lag() {
+        type Change = fn(&mut ReaderInputs);
         let both = ["pg-1", "pg-2"].as_slice();
-        let without_one = ["pg-2"].as_slice();
+        let only_2 = ["pg-2"].as_slice();
         let cases: [(&str, Change, &[&str]); 13] = [
             ("all stream", |_| {}, both),
-            ("lag at the bound", |seen| *sender_of_one(seen) = sender(9_000), both),
-            ("lag above it", |seen| *sender_of_one(seen) = sender(8_999), without_one),
-            ("no flush position", |seen| sender_of_one(seen).flushed = None, without_one),
-            ("catching up", |seen| sender_of_one(seen).streaming = false, without_one),
-            (
-                "no walsender",
-                |seen| seen.primary.walsenders = [(Incarnation(2), sender(10_000))].into(),
-                without_one,
-            ),
-            ("silent", |seen| of_one(seen).heard_at = Instant(55_000_000_000), without_one),
-            ("says that it leaves", |seen| of_one(seen).announcement.terminating = true, without_one),
-            ("is deleted", |seen| seen.pods.get_mut("pg-1").unwrap().terminating = true, without_one),
-            (
-                "another pod of its name",
-                |seen| seen.pods.get_mut("pg-1").unwrap().uid = "new".into(),
-                without_one,
-            ),
-            ("still starting", |seen| of_one(seen).announcement.condition = Condition::Starting, without_one),
+            ("lag at the bound", |seen| *sender_1(seen) = sender(9_000), both),
+            ("lag above it", |seen| *sender_1(seen) = sender(8_999), only_2),
+            ("no flush position", |seen| sender_1(seen).flushed = None, only_2),
+            ("catching up", |seen| sender_1(seen).streaming = false, only_2),
+            ("no walsender", |seen| _ = seen.primary.walsenders.remove(&Incarnation(1)), only_2),
+            ("silent", |seen| peer_1(seen).heard_at = Instant(55_000_000_000), only_2),
+            ("says that it leaves", |seen| peer_1(seen).announcement.terminating = true, only_2),
+            ("is deleted", |seen| seen.pods.get_mut("pg-1").unwrap().terminating = true, only_2),
+            ("a replaced pod", |seen| seen.pods.get_mut("pg-1").unwrap().uid = "new".into(), only_2),
+            ("still starting", |seen| peer_1(seen).announcement.condition = Condition::Starting, only_2),
             (
                 "serves no reads",
                 |seen| seen.wanted.members.get_mut("pg-1").unwrap().serves_reads = false,
-                without_one,
+                only_2,
             ),
             (
                 "includeMaster",

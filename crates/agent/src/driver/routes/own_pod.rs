@@ -1,4 +1,4 @@
-//! This pod, as slices and labels need it.
+//! This pod's identity and addresses, as needed for EndpointSlices and labels.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use ha::Boot;
 use kubernetes::endpoint_slices::{IpFamily, SliceState, Target};
 
 #[derive(Debug, Clone)]
-pub(super) struct OwnPod {
+pub(super) struct PodIdentity {
     pub(super) cluster: String,
     pub(super) namespace: String,
     pub(super) pod: String,
@@ -17,7 +17,7 @@ pub(super) struct OwnPod {
     pub(super) boot: Boot,
 }
 
-impl OwnPod {
+impl PodIdentity {
     /// The IP families of the Services in which this pod has an address.
     pub(super) fn families(&self, services: &ServiceSettings) -> Vec<IpFamily> {
         let own = self.addresses.iter().map(IpFamily::of);

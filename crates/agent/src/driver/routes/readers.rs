@@ -1,8 +1,7 @@
-//! Who is in `pgread`, and when it must be written (K1).
+//! Decides when the EndpointSlice of `pgread` must be written (K1).
 //!
-//! A set of readers is written once it was the same for a moment, and again when somebody else has changed or deleted
-//! the slice. Must never write because of a watch event that is older than its own last write. Proved by the tests
-//! below and by the end-to-end scenario `objects`.
+//! A set of readers is written once it has been stable for a moment, and again if another client has changed
+//! or deleted the slice. A watch event that may be older than this agent's last write never causes a write.
 
 use std::time::Duration;
 
@@ -13,10 +12,10 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be the same before it is written, and how long a watch may lag behind our own write.
+/// How long a set of readers must be stable before it is written, and how long the watch may lag behind a
+/// write.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// The readers of one Service.
 #[derive(Default)]
 pub(super) struct ReadersSlice {
     pub(super) watches: SliceWatches,
@@ -24,7 +23,6 @@ pub(super) struct ReadersSlice {
     written: Option<WrittenReaders>,
 }
 
-/// What was written last.
 struct WrittenReaders {
     epoch: Epoch,
     readers: Vec<Target>,
@@ -32,15 +30,14 @@ struct WrittenReaders {
 }
 
 impl ReadersSlice {
-    /// The readers to write now, if any.
+    /// Returns the readers to write now, if any.
     pub(super) fn due(&mut self, epoch: Epoch, readers: Vec<Target>, now: Instant) -> Option<Vec<Target>> {
         let known =
             self.watches.slices().filter_map(|(family, slice)| slice_has(&slice, epoch, &readers, family));
-        let said = known.reduce(|one, other| one && other);
-        self.decide(epoch, readers, said, now)
+        let matches = known.reduce(|one, other| one && other);
+        self.decide(epoch, readers, matches, now)
     }
 
-    /// Notes what was written.
     pub(super) fn set_written(&mut self, epoch: Epoch, readers: Vec<Target>, at: Instant) {
         self.written = Some(WrittenReaders { epoch, readers, at });
     }
@@ -49,7 +46,7 @@ impl ReadersSlice {
         &mut self,
         epoch: Epoch,
         readers: Vec<Target>,
-        said: Option<bool>,
+        matches: Option<bool>,
         now: Instant,
     ) -> Option<Vec<Target>> {
         if self.wanted.0 != readers {
@@ -58,7 +55,7 @@ impl ReadersSlice {
         let due = match &self.written {
             Some(written) if written.epoch == epoch => {
                 let settled = now.since(self.wanted.1.max(written.at)) >= DEBOUNCE;
-                settled && (written.readers != readers || said == Some(false))
+                settled && (written.readers != readers || matches == Some(false))
             }
             // The first write of an epoch is not delayed, because it replaces what the former leader wrote.
             _ => true,
@@ -67,7 +64,7 @@ impl ReadersSlice {
     }
 }
 
-/// Whether the slice has this epoch and these readers; none if that is unknown.
+/// Whether the slice has this epoch and these readers. `None` if the slice has not been read yet.
 fn slice_has(
     slice: &Lookup<EndpointSlice>,
     epoch: Epoch,
@@ -85,14 +82,14 @@ fn slice_has(
         .filter(|(_, address)| IpFamily::of(address) == family)
         .map(|(uid, address)| (uid, address.to_string()))
         .collect();
-    let mut there: Vec<(Option<&str>, String)> = slice
+    let mut actual: Vec<(Option<&str>, String)> = slice
         .endpoints
         .iter()
         .flat_map(|(uid, addresses)| addresses.iter().map(|address| (uid.as_deref(), address.clone())))
         .collect();
     wanted.sort();
-    there.sort();
-    Some(slice.epoch == Some(epoch) && wanted == there)
+    actual.sort();
+    Some(slice.epoch == Some(epoch) && wanted == actual)
 }
 
 #[cfg(test)]
@@ -100,10 +97,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-
-    fn at(millis: u64) -> Instant {
-        Instant::default().after(Duration::from_millis(millis))
-    }
+    use crate::driver::fixtures::millis;
 
     fn reader(uid: &str, address: &str) -> Target {
         Target {
@@ -119,21 +113,29 @@ mod tests {
     fn a_set_is_written_once_it_has_settled() {
         let mut readers = ReadersSlice::default();
         let (one, two) = (vec![reader("a", "10.0.0.1")], vec![reader("b", "10.0.0.2")]);
-        assert_eq!(readers.decide(Epoch(1), one.clone(), None, at(0)), Some(one.clone()), "first of a term");
-        readers.set_written(Epoch(1), one.clone(), at(10));
-        assert_eq!(readers.decide(Epoch(1), one, Some(true), at(5000)), None);
-        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), at(5000)), None, "just changed");
-        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), at(6000)), Some(two));
+        assert_eq!(
+            readers.decide(Epoch(1), one.clone(), None, millis(0)),
+            Some(one.clone()),
+            "first of a term"
+        );
+        readers.set_written(Epoch(1), one.clone(), millis(10));
+        assert_eq!(readers.decide(Epoch(1), one, Some(true), millis(5000)), None);
+        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), millis(5000)), None, "just changed");
+        assert_eq!(readers.decide(Epoch(1), two.clone(), Some(false), millis(6000)), Some(two));
     }
 
     #[test]
     fn k2_a_slice_that_somebody_else_changed_is_written_again() {
         let mut readers = ReadersSlice::default();
         let set = vec![reader("a", "10.0.0.1")];
-        readers.set_written(Epoch(1), set.clone(), at(0));
-        assert_eq!(readers.decide(Epoch(1), set.clone(), Some(false), at(900)), None, "the watch may lag");
-        assert_eq!(readers.decide(Epoch(1), set.clone(), None, at(9000)), None, "unknown is no change");
-        assert_eq!(readers.decide(Epoch(1), set.clone(), Some(false), at(9000)), Some(set));
+        readers.set_written(Epoch(1), set.clone(), millis(0));
+        assert_eq!(
+            readers.decide(Epoch(1), set.clone(), Some(false), millis(900)),
+            None,
+            "the watch may lag"
+        );
+        assert_eq!(readers.decide(Epoch(1), set.clone(), None, millis(9000)), None, "unknown is no change");
+        assert_eq!(readers.decide(Epoch(1), set.clone(), Some(false), millis(9000)), Some(set));
     }
 
     #[test]
@@ -149,12 +151,12 @@ mod tests {
                 .unwrap(),
             ))
         };
-        let said = |slice: &Lookup<EndpointSlice>| slice_has(slice, Epoch(2), &set, IpFamily::V4);
-        assert_eq!(said(&slice("2", "a", "10.0.0.1")), Some(true));
-        assert_eq!(said(&slice("1", "a", "10.0.0.1")), Some(false));
-        assert_eq!(said(&slice("2", "b", "10.0.0.1")), Some(false));
-        assert_eq!(said(&slice("2", "a", "10.0.0.9")), Some(false));
-        assert_eq!(said(&Lookup::Missing), Some(false));
-        assert_eq!(said(&Lookup::Unknown), None);
+        let matches = |slice: &Lookup<EndpointSlice>| slice_has(slice, Epoch(2), &set, IpFamily::V4);
+        assert_eq!(matches(&slice("2", "a", "10.0.0.1")), Some(true));
+        assert_eq!(matches(&slice("1", "a", "10.0.0.1")), Some(false));
+        assert_eq!(matches(&slice("2", "b", "10.0.0.1")), Some(false));
+        assert_eq!(matches(&slice("2", "a", "10.0.0.9")), Some(false));
+        assert_eq!(matches(&Lookup::Missing), Some(false));
+        assert_eq!(matches(&Lookup::Unknown), None);
     }
 }

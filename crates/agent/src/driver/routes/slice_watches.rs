@@ -1,4 +1,4 @@
-//! Watches the EndpointSlices of one Service, of which each IP family has one.
+//! Watches the EndpointSlices of one Service, one per IP family.
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
@@ -8,7 +8,7 @@ use kubernetes::watch::{Lookup, Watch};
 pub(super) struct SliceWatches(Vec<(IpFamily, String, Watch<EndpointSlice>)>);
 
 impl SliceWatches {
-    /// Watches the slices of this Service in place of any others.
+    /// Watches the slices of this Service, and stops any other watches.
     pub(super) fn watch(
         &mut self,
         client: &kube::Client,

@@ -1,4 +1,4 @@
-//! The agents' part of the resource's status, written only when something has changed (K19).
+//! Builds, reads and writes the agents' part of the cluster's status (K19).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,18 +11,21 @@ use kubernetes::pods::PodFacts;
 use kubernetes::{Calls, FieldManager};
 
 use super::desired::ServingLeader;
+use super::own_pod::PodIdentity;
 use crate::peers::Notes;
 
-/// Maximum length of a refusal in the resource's schema, in characters.
-const REFUSAL: usize = 1000;
+/// The limit in the resource's schema.
+const MAX_REFUSAL_CHARS: usize = 1000;
 
-/// After this much silence a member's agent is reported as not heard. A restart takes less.
-const SILENT: Duration = Duration::from_secs(15);
+/// After this much silence, a member's agent is reported as not heard. A restart of the agent takes less
+/// time.
+const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
-/// The status that a leader writes. It holds nothing that changes in a cluster at rest: no position, no lag, no age.
+/// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not
+/// rewritten while the cluster is healthy.
 pub(super) fn leader_status(
     leading: &ServingLeader<'_>,
-    (view, said): (&View, &Announcement),
+    (view, announced): (&View, &Announcement),
     notes: &BTreeMap<MemberName, Notes>,
     wanted: &MemberSettings,
     pods: &BTreeMap<String, PodFacts>,
@@ -37,8 +40,9 @@ pub(super) fn leader_status(
             let own = *name == view.member.name.0;
             let member = MemberName(name.clone());
             let heard = view.peers.get(&member).map(|peer| &peer.announcement);
-            let peer = if own { Some(said) } else { heard };
+            let peer = if own { Some(announced) } else { heard };
             let findings = notes.get(&member);
+            let is_heard = own || heard_lately(view, &member, now);
             let streaming = peer.map(|peer| {
                 let sender = leading.primary.walsenders.get(&peer.member.incarnation);
                 sender.is_some_and(|sender| sender.streaming)
@@ -54,14 +58,13 @@ pub(super) fn leader_status(
                 pending_restart: peer.and_then(|peer| peer.pending_restart),
                 observed_generation: peer.and_then(|peer| peer.observed_generation),
                 parameters_refused: peer.and_then(refusal),
-                problem: if own || heard_lately(view, &member, now) {
+                problem: if is_heard {
                     findings.and_then(|findings| findings.problem.clone())
                 } else {
                     Some("the leader does not hear its agent".to_owned())
                 },
-                recovering: findings.is_some_and(|it| it.recovering)
-                    && (own || heard_lately(view, &member, now)),
-                // Only the leader compares passwords; a former leader may still send an old result.
+                recovering: is_heard && findings.is_some_and(|it| it.recovering),
+                // Only the leader compares passwords. A former leader may still send an old result.
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),
@@ -90,26 +93,33 @@ pub(super) fn leader_status(
 }
 
 /// Why PostgreSQL refuses this member's parameters, truncated to the schema's limit.
-pub(super) fn refusal(said: &Announcement) -> Option<String> {
-    said.parameters_refused.as_ref().map(|why| why.chars().take(REFUSAL).collect())
+pub(super) fn refusal(announced: &Announcement) -> Option<String> {
+    announced.parameters_refused.as_ref().map(|why| why.chars().take(MAX_REFUSAL_CHARS).collect())
 }
 
 fn heard_lately(view: &View, member: &MemberName, now: Instant) -> bool {
-    view.peers.get(member).is_some_and(|peer| now.since(peer.heard_at) < SILENT)
+    view.peers.get(member).is_some_and(|peer| now.since(peer.heard_at) < REPORTED_UNHEARD_AFTER)
 }
 
-/// Reads the last failover from the status.
-pub(super) async fn last_failover(
+pub(super) async fn read_status(
     calls: &Calls,
-    namespace: &str,
-    cluster: &str,
-) -> anyhow::Result<Option<LastFailover>> {
-    let api = kube::Api::<PostgresCluster>::namespaced(calls.client().clone(), namespace);
-    let read = kubernetes::bounded("get status", calls.bound(), api.get_status(cluster)).await?;
-    Ok(read.status.and_then(|status| status.last_failover))
+    own_pod: &PodIdentity,
+) -> anyhow::Result<PostgresClusterStatus> {
+    let api = kube::Api::<PostgresCluster>::namespaced(calls.client().clone(), &own_pod.namespace);
+    let read = kubernetes::bounded("get status", calls.bound(), api.get_status(&own_pod.cluster)).await?;
+    Ok(read.status.unwrap_or_default())
 }
 
-/// Writes a part of the status as `manager`, if the resource still has this UID. `cluster`: namespace, name and UID.
+pub(super) async fn apply_agent_status(
+    calls: &Calls,
+    own_pod: &PodIdentity,
+    uid: &str,
+    status: &PostgresClusterStatus,
+) -> anyhow::Result<()> {
+    apply_status(calls, FieldManager::AGENT_STATUS, (&own_pod.namespace, &own_pod.cluster, uid), status).await
+}
+
+/// Applies a part of the status as `manager`, if the PostgresCluster still has this UID.
 pub(in crate::driver) async fn apply_status(
     calls: &Calls,
     manager: FieldManager,

@@ -1,4 +1,4 @@
-//! Which backup a restore begins with, which timeline it follows, and whether it has arrived where it should end.
+//! Chooses the backup and the timeline of a restore, and checks that the recovery has reached its target.
 
 use anyhow::{Context as _, bail, ensure};
 use api::{Restore, RestoreTarget};
@@ -7,21 +7,21 @@ use ha::Lsn;
 use jiff::Timestamp;
 use postgres::wal::SegmentSize;
 
-/// What is decided before anything is copied.
+/// The choices that are made before anything is copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct RestorePlan {
     /// The name of the backup.
     pub(super) backup: String,
-    /// PostgreSQL looks for the latest timeline step by step and stops at the first gap, which the agents' own history files
-    /// leave. So it is always named as a number (B2).
+    /// Always a number instead of `latest`. PostgreSQL searches for the latest timeline by counting up and
+    /// stops at the first missing history file, and the agents' timeline numbers can have gaps (B2).
     pub(super) timeline: u32,
     target: RestoreTarget,
-    /// File name of the last segment on the timeline that the cluster goes on with. None if another one is followed.
+    /// File name of the last archived segment. `None` if the restore follows an older timeline than the
+    /// newest.
     last_segment: Option<String>,
 }
 
-impl Plan {
-    /// `info`: what the repository holds of the cluster.
+impl RestorePlan {
     pub(super) fn new(info: &Info, wanted: &Restore, now: Timestamp) -> anyhow::Result<Self> {
         let target = wanted.target.clone().unwrap_or_default();
         let newest = info.newest_timeline().context("the repository has no archive of this cluster")?;
@@ -33,19 +33,19 @@ impl Plan {
         if let Some(time) = &target.time {
             ensure!(time.0 <= now, "target.time is in the future; now it is {now}");
         }
-        let backup = choose(info, wanted, &target, timeline)?.label.clone();
+        let backup = choose_backup(info, wanted, &target, timeline)?.label.clone();
         let last_segment = info.last_segment().filter(|_| timeline == newest).map(str::to_owned);
         Ok(Self { backup, timeline, target, last_segment })
     }
 
-    /// PostgreSQL's parameters for the recovery, without those that say where the archive is.
+    /// Returns PostgreSQL's recovery parameters, except `restore_command`.
     pub(super) fn parameters(&self) -> Vec<String> {
         let RestoreTarget { time, lsn, xid, name, immediate, exclusive, timeline: _ } = &self.target;
         let mut parameters = vec![format!("recovery_target_timeline={}", self.timeline)];
         let mut add = |parameter: &str, value: Option<String>| {
             parameters.extend(value.map(|value| format!("{parameter}={value}")));
         };
-        // Not with `Z`: PostgreSQL reads its arguments before it knows the names of time zones.
+        // Use `+00` instead of `Z`, because PostgreSQL parses its arguments before it knows time zone names.
         let time = time.as_ref().map(|time| time.0.strftime("%Y-%m-%d %H:%M:%S%.6f+00").to_string());
         add("recovery_target_time", time);
         add("recovery_target_lsn", lsn.clone());
@@ -53,13 +53,13 @@ impl Plan {
         add("recovery_target_name", name.clone());
         add("recovery_target", immediate.then(|| "immediate".to_owned()));
         add("recovery_target_inclusive", exclusive.then(|| "off".to_owned()));
-        // By default the server would wait there for somebody who looks at it.
+        // By default the server would pause at the target.
         add("recovery_target_action", Some("promote".to_owned()));
         parameters
     }
 
-    /// Whether the end of the archive may be the right end although PostgreSQL did not find the target before it. Nothing is
-    /// archived while nothing is written, so a time after the last commit is never found (B6).
+    /// Whether the restore may be complete even if the archive ends before PostgreSQL finds the target. An
+    /// idle cluster archives nothing, so a time after the last commit is never found (B6).
     pub(super) fn may_end_with_the_archive(&self) -> bool {
         self.target.time.is_some() || self.target.lsn.is_some()
     }
@@ -69,7 +69,8 @@ impl Plan {
         self.last_segment.is_some()
     }
 
-    /// Refuses a database that ends too early. `end`: where the recovery ended. `found`: at the target, which PostgreSQL found.
+    /// Fails if the recovery ended too early. `end` is where it ended, and `found` is whether PostgreSQL
+    /// reported reaching its target.
     pub(super) fn check_end(&self, end: Lsn, found: bool, size: SegmentSize) -> anyhow::Result<()> {
         if found && self.has_target() {
             return Ok(());
@@ -80,8 +81,8 @@ impl Plan {
             return Ok(());
         }
         let last = self.last_segment.as_deref().and_then(|name| size.parse_file_name(name));
-        // PostgreSQL takes a segment that it cannot fetch for the end of WAL. After a switch of segments, that end is the
-        // first byte of the missing one.
+        // PostgreSQL treats a segment that it cannot fetch as the end of the WAL. After a segment switch,
+        // that end is the first byte of the missing segment.
         if let Some((_, last)) = last
             && end.0 <= last * size.bytes()
         {
@@ -99,8 +100,8 @@ impl Plan {
     }
 }
 
-/// The backup that is named, or the last one before the target.
-fn choose<'a>(
+/// Returns the backup that the spec names, or else the last one before the target.
+fn choose_backup<'a>(
     info: &'a Info,
     wanted: &Restore,
     target: &RestoreTarget,
@@ -114,15 +115,16 @@ fn choose<'a>(
             format!("backup: there is no {name}; the repository has {}", labels.join(", "))
         });
     }
-    // A backup with damaged pages would fail the check of checksums, so it is the last choice.
+    // A backup with damaged pages would fail the checksum verification, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    // Skip backups of later timelines. Segment names begin with the timeline, so comparing the text is enough.
+    // Skip backups of later timelines. Segment names begin with the timeline, so comparing the text is
+    // enough.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
         |backup: &&Backup| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
     let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
-        // A backup is consistent from its end on, which is known to the second.
+        // A backup is consistent only after its end, which is rounded down to the second.
         let chosen = latest_first.find(|backup| backup.timestamp.stop < time.0.as_second());
         let earliest = Timestamp::from_second(first.timestamp.stop.saturating_add(1))?;
         return chosen
@@ -169,9 +171,9 @@ mod tests {
         }
     }
 
-    fn plan(target: RestoreTarget) -> Result<Plan, String> {
+    fn plan(target: RestoreTarget) -> Result<RestorePlan, String> {
         let wanted = Restore { backup: None, target: Some(target), ..Restore::default() };
-        Plan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap())
+        RestorePlan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap())
             .map_err(|error| format!("{error:#}"))
     }
 
@@ -191,7 +193,7 @@ mod tests {
         for target in [at(1500), lsn("0/3000000"), RestoreTarget::default()] {
             let plan = plan(target).unwrap();
             assert_eq!(plan.timeline, 4);
-            assert_eq!(plan.parameters().first().unwrap(), "recovery_target_timeline=4");
+            assert_eq!(plan.parameters()[0], "recovery_target_timeline=4");
         }
         let earlier = RestoreTarget { timeline: Some(2), ..RestoreTarget::default() };
         assert_eq!(plan(earlier).unwrap().timeline, 2);
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_written_so_that_an_argument_of_postgresql_can_be_one() {
+    fn a_target_time_has_a_numeric_utc_offset() {
         let parameters = plan(at(1500)).unwrap().parameters();
         assert_eq!(parameters[1], "recovery_target_time=1970-01-01 00:25:00.000000+00");
     }
@@ -231,7 +233,7 @@ mod tests {
             "target.lsn: the earliest position that can be restored is 0/2000100"
         );
         let wanted = Restore { backup: Some("three".to_owned()), target: None, ..Restore::default() };
-        let refused = Plan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap()).unwrap_err();
+        let refused = RestorePlan::new(&info(), &wanted, Timestamp::from_second(NOW).unwrap()).unwrap_err();
         assert_eq!(refused.to_string(), "backup: there is no three; the repository has one, two");
     }
 
@@ -240,7 +242,7 @@ mod tests {
         let (mut info, wanted) = (info(), serde_json::from_str(r#"{"repository": "main"}"#).unwrap());
         for (damaged, chosen) in [(1, "one"), (0, "two")] {
             info.backup[damaged].error = Some(true);
-            assert_eq!(choose(&info, &wanted, &RestoreTarget::default(), 4).unwrap().label, chosen);
+            assert_eq!(choose_backup(&info, &wanted, &RestoreTarget::default(), 4).unwrap().label, chosen);
         }
     }
 
@@ -249,15 +251,14 @@ mod tests {
         let mut info = info();
         info.backup[1].archive.start = Some("000000020000000000000005".to_owned());
         for (timeline, chosen) in [(1, "one"), (2, "two")] {
-            assert_eq!(
-                choose(&info, &Restore::default(), &RestoreTarget::default(), timeline).unwrap().label,
-                chosen
-            );
+            let backup =
+                choose_backup(&info, &Restore::default(), &RestoreTarget::default(), timeline).unwrap();
+            assert_eq!(backup.label, chosen);
         }
     }
 
     #[test]
-    fn a_gap_in_the_archive_is_no_end() {
+    fn a_gap_in_the_archive_is_not_mistaken_for_its_end() {
         let size = SegmentSize::new(16 << 20).unwrap();
         let (gap, end) = (Lsn(0x0700_0100), Lsn(0x0900_0100));
         let latest = plan(RestoreTarget::default()).unwrap();
@@ -266,7 +267,7 @@ mod tests {
         assert!(latest.check_end(Lsn(0x0900_0000), true, size).is_err(), "nothing of the last file");
         let refused = latest.check_end(gap, true, size).unwrap_err().to_string();
         assert!(refused.contains("Set target.lsn to 0/7000100"), "{refused}");
-        // As the message says.
+        // The target that the error suggests is accepted.
         assert!(plan(lsn("0/7000100")).unwrap().check_end(gap, false, size).is_ok());
         assert!(plan(lsn("0/8000000")).unwrap().check_end(gap, false, size).is_err());
 

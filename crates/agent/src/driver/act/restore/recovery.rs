@@ -1,4 +1,4 @@
-//! Recovers a copied backup with what was archived, up to the target, and verifies the result.
+//! Replays archived WAL on a copied backup up to the target, and verifies the result.
 
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use postgres::Session;
 use postgres::amcheck::{self, Amcheck};
 use postgres::binaries::Binaries;
 use postgres::command::checksums;
-use postgres::command::controldata;
 use postgres::process_work::ProcessWork;
 use postgres::promote::in_recovery;
 use postgres::settings::GateState;
@@ -17,38 +16,36 @@ use postgres::stall::run_unless_stalled;
 use postgres::timeline_history::History;
 
 use super::super::{start, stop};
-use super::plan::Plan;
+use super::plan::RestorePlan;
 use crate::driver::context::Context;
 
-/// Reading the control file.
-const CONTROL: Duration = Duration::from_secs(10);
-/// How long a server or a program may do nothing. The server waits for files from the archive.
-const STALLED: Duration = Duration::from_secs(600);
-const POLL: Duration = Duration::from_millis(200);
-/// What PostgreSQL says when it has replayed everything without finding the target.
+/// This timeout is long because the server waits for files from the archive.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// PostgreSQL logs this when it has replayed all WAL without finding the target.
 const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target was reached";
 /// A `restore_command` that finds nothing, so that the server uses the files that it has restored before.
 const NO_ARCHIVE: &str = "exit 1";
 
-const UNVERIFIED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
+const VERIFICATION_FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
 
-/// Where the recovery ended.
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct RecoveryEnd {
     pub(super) lsn: Lsn,
-    /// When the last transaction committed, such as `2026-12-24T15:30:00Z`. None if there was none after the backup.
+    /// Time of the last commit, such as `2026-12-24T15:30:00Z`. `None` if there was no commit after the
+    /// backup.
     pub(super) last_commit: Option<String>,
 }
 
-/// Replays the archive, leaves recovery, and stops the server. Then checks what it has made.
+/// Replays the archive, promotes and stops the server, and verifies the result.
 pub(super) async fn recover(
     context: &Context,
     binaries: &Binaries,
     source: &PgBackRest,
-    plan: &Plan,
-    verifies: bool,
-) -> anyhow::Result<End> {
-    let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
+    plan: &RestorePlan,
+    verify: bool,
+) -> anyhow::Result<RecoveryEnd> {
+    let control = context.read_control_file(binaries).await?;
     context.server_facts.reset();
     context.server_facts.update(|facts| facts.names = Names::Alone);
     start::write_configuration(context, Some(&control), &Names::Alone, GateState::Closed).await?;
@@ -68,21 +65,23 @@ pub(super) async fn recover(
         ),
         replayed => replayed?,
     };
-    if verifies {
-        check_structure(context).await.context(UNVERIFIED)?;
+    if verify {
+        check_structure(context).await.context(VERIFICATION_FAILED)?;
     }
     stop::stop_postgres(context, StopMode::Fast).await?;
 
-    let control = controldata::read(binaries, &context.layout.data(), CONTROL).await?;
+    let control = context.read_control_file(binaries).await?;
     let history = History::load(&context.layout.wal(), control.reached())?;
     let fork = history.and_then(|history| history.ancestors.last().copied());
     let lsn = fork.context("the restored database is on no timeline of its own")?.at;
     plan.check_end(lsn, found, control.segment)?;
-    if verifies && control.checksums {
+    if verify && control.checksums {
         let noted = |done, total| context.act_progress.note("checking the restored data", done, Some(total));
-        checksums::check(binaries, &context.layout.data(), STALLED, noted).await.context(UNVERIFIED)?;
+        checksums::check(binaries, &context.layout.data(), STALL_TIMEOUT, noted)
+            .await
+            .context(VERIFICATION_FAILED)?;
     }
-    Ok(End { lsn, last_commit })
+    Ok(RecoveryEnd { lsn, last_commit })
 }
 
 /// Checks the tables and indexes of all databases (B8).
@@ -94,7 +93,7 @@ async fn check_structure(context: &Context) -> anyhow::Result<()> {
         let work = move |postmaster| ProcessWork::of_session(postmaster, process);
         let checked = run_unless_stalled(
             check.run(),
-            context.sample_work("checking tables and indexes", STALLED, work),
+            context.sample_work("checking tables and indexes", STALL_TIMEOUT, work),
         );
         checked.await?.with_context(|| format!("database {database}"))?;
     }
@@ -102,7 +101,7 @@ async fn check_structure(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the server until it has left recovery, and returns when the last transaction committed.
+/// Runs the server until it has left recovery. Returns the time of the last commit.
 async fn replay(
     context: &Context,
     binaries: &Binaries,
@@ -111,38 +110,42 @@ async fn replay(
 ) -> anyhow::Result<Option<String>> {
     let mut parameters = vec![
         format!("restore_command={restore_command}"),
-        // What was replayed is in an archive already, and the history of the new timeline is kept for the new one.
+        // `on` instead of `always`: replayed WAL is already archived, but the history file of the new
+        // timeline must be kept for the new archive.
         "archive_mode=on".to_owned(),
-        // Only then is it known why a server ended, and parameters that are lower than the original's do no harm.
+        // `start_errors` reports why a server exited only if it never accepted connections. This also allows
+        // parameters that are lower than the original's.
         "hot_standby=off".to_owned(),
-        // Subscriptions would take changes from the original's, and extensions would run their jobs.
+        // Otherwise subscriptions would consume the changes meant for the original, and extensions would run
+        // jobs.
         "max_worker_processes=0".to_owned(),
-        // `TARGET_NOT_FOUND` is compared with the log.
+        // The log is searched for the English text of `TARGET_NOT_FOUND`.
         "lc_messages=C".to_owned(),
     ];
     parameters.extend_from_slice(target);
     start::launch_with_parameters(context, binaries, &parameters).await?;
     let replayed = run_unless_stalled(
-        end_of_recovery(context),
-        context.sample_server_work("replaying the archive", STALLED),
+        wait_for_end_of_recovery(context),
+        context.sample_server_work("replaying the archive", STALL_TIMEOUT),
     );
     replayed.await.map_err(|stalled| anyhow::anyhow!("the archive is not replayed: {stalled}"))?
 }
 
-async fn end_of_recovery(context: &Context) -> anyhow::Result<Option<String>> {
+async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<String>> {
     loop {
         if context.postmaster.current_state().pid().is_none() {
             bail!("PostgreSQL ended while it replayed the archive: {}", context.postmaster.start_errors());
         }
         if let Ok(session) = Session::open(&context.layout, Duration::from_secs(5)).await {
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
-            // They have the slots of the original, which would lose the changes that are taken here.
+            // The subscriptions use the same slots as the original cluster, which would miss the changes
+            // consumed here.
             let disable = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled";
             session.batch("disable subscriptions", disable).await?;
             let sql = "SELECT to_char(pg_last_xact_replay_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
             return Ok(session.value("read the time of the last commit", sql, &[]).await?);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

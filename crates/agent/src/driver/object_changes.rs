@@ -1,0 +1,26 @@
+//! Turns the watch of one Kubernetes object into a sequence of its states.
+
+use kubernetes::watch::{Lookup, Watch, WatchState};
+use tokio::sync::watch;
+
+pub(super) struct ObjectChanges<K> {
+    name: String,
+    states: watch::Receiver<WatchState<K>>,
+    /// Kept only because dropping it would end the watch.
+    _watch: Watch<K>,
+}
+
+impl<K: kubernetes::Object> ObjectChanges<K> {
+    pub(super) fn new(watch: Watch<K>, name: &str) -> Self {
+        let mut states = watch.subscribe();
+        states.mark_changed();
+        Self { name: name.to_owned(), states, _watch: watch }
+    }
+
+    /// The first call returns the current state, and later calls wait for a change. `None` if the watch has
+    /// ended.
+    pub(super) async fn next(&mut self) -> Option<Lookup<K>> {
+        self.states.changed().await.ok()?;
+        Some(self.states.borrow_and_update().lookup(&self.name))
+    }
+}

@@ -1,0 +1,13 @@
+//! Decides whether a peer counts as present for routes, the status and backups. Elections have their own
+//! timeouts.
+
+use std::time::Duration;
+
+use ha::{Instant, Peer};
+
+/// A peer that has sent no announcement for this long counts as absent.
+const PEER_ABSENT_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) fn is_present(peer: &Peer, now: Instant) -> bool {
+    now.since(peer.heard_at) < PEER_ABSENT_AFTER
+}
