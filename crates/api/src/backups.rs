@@ -1,7 +1,8 @@
 //! `PostgresBackup`: one backup of a cluster, made by schedule or on demand.
 //!
-//! An object without `spec.existing` asks for a backup: `operator` passes it on as a [`BackupRequest`], the leading agent makes it
-//! and reports it in the status of the PostgresCluster. For every other backup there, the operator makes an object that shows it.
+//! An object without `spec.existing` requests a backup. The operator passes it on as a [`BackupRequest`], and
+//! the leader's agent makes the backup and reports it in the status of the PostgresCluster. For every other
+//! backup in that status, the operator creates an object with `spec.existing`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{CustomResource, KubeSchema};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BackupType, Duration};
 
-/// A backup. Whoever creates an object without `existing` asks for a new one.
+/// A backup. Create an object without `existing` to request a new one.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "matriarch.dev",
@@ -44,7 +45,8 @@ pub struct PostgresBackupSpec {
     /// The cluster, in the namespace of this object.
     pub cluster: BackedUpCluster,
 
-    /// How much is copied. A full backup is made in place of the others while there is none.
+    /// The type of backup. As long as the repository has no full backup, a full one is made regardless of
+    /// this field.
     #[serde(rename = "type", default = "incremental")]
     pub kind: BackupType,
 
@@ -53,22 +55,23 @@ pub struct PostgresBackupSpec {
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// Name of a backup that is in the repository already, which this object shows. The operator makes such objects.
+    /// Name of a backup that is already in the repository and that this object represents. The operator
+    /// creates such objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub existing: Option<String>,
 }
 
-/// A PostgresCluster.
+/// A reference to a PostgresCluster.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackedUpCluster {
-    /// Its name.
+    /// Name of the PostgresCluster.
     #[schemars(length(min = 1, max = 40))]
     pub name: String,
 }
 
-/// What has become of a backup.
+/// The observed state of a backup.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PostgresBackupStatus {
@@ -79,11 +82,11 @@ pub struct PostgresBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub repository: Option<String>,
-    /// Says what it waits for, or why there is no backup and what to do.
+    /// What the backup is waiting for, or why it was not made and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub message: Option<String>,
-    /// How much is copied.
+    /// Progress of the backup in percent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: Option<i32>,
@@ -95,20 +98,20 @@ pub struct PostgresBackupStatus {
 /// The state of a backup in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum BackupPhase {
-    /// It has not begun.
+    /// The backup has not started.
     Pending,
-    /// It is being made.
+    /// The backup is in progress.
     Running,
-    /// It can be restored.
+    /// The backup can be restored.
     Completed,
-    /// There is none, and nobody tries again.
+    /// The backup failed and is not retried.
     Failed,
-    /// The retention of the repository has removed it.
+    /// The repository's retention policy has removed the backup.
     Expired,
 }
 
 impl BackupPhase {
-    /// Whether nothing is left to do for a request.
+    /// Whether the request needs no further work.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Completed | Self::Failed | Self::Expired)
     }
@@ -118,46 +121,47 @@ impl BackupPhase {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredBackup {
-    /// Its name in the repository.
+    /// Name of the backup in the repository.
     #[schemars(length(max = 63))]
     pub name: String,
-    /// How much it copied.
+    /// The type of backup.
     #[serde(rename = "type")]
     pub kind: BackupType,
-    /// When it began.
+    /// When the backup started.
     pub started_at: Time,
-    /// How long it took.
+    /// How long the backup took.
     pub duration: Duration,
-    /// The earliest time that can be restored from it: the second after its end.
+    /// The earliest time that can be restored from this backup: the second after its end.
     pub restorable_from: Time,
-    /// Bytes of the database.
+    /// Size of the database in bytes.
     pub size: i64,
-    /// Bytes that it added to the repository.
+    /// Bytes that the backup added to the repository.
     pub stored_size: i64,
     /// The first segment of the write-ahead log that a restore needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 24))]
     pub first_segment: Option<String>,
-    /// The last segment without which it cannot be restored.
+    /// The last segment of the write-ahead log that a restore needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 24))]
     pub last_segment: Option<String>,
     /// Whether pages of the database had wrong checksums.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
-    /// The standby whose files were read; absent if they were the leader's.
+    /// The standby that the files were copied from. Absent if they were copied from the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub standby: Option<String>,
-    /// UID of the PostgresBackup that asked for it.
+    /// UID of the PostgresBackup that requested the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub request: Option<String>,
 }
 
 impl StoredBackup {
-    /// Returns the backups that found damaged pages on the member that they read. A backup that builds on a damaged one
-    /// is left out, because pgBackRest marks it as damaged even if its member is intact. `backups` must be oldest first.
+    /// Returns the backups that found damaged pages on the member that they read. A backup that builds on a
+    /// damaged one is left out, because pgBackRest marks it as damaged even if its member is intact.
+    /// `backups` must be oldest first.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {
@@ -168,44 +172,45 @@ impl StoredBackup {
     }
 }
 
-/// A backup that is being made.
+/// A backup that is in progress.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunningBackup {
-    /// How much it copies.
+    /// The type of backup.
     #[serde(rename = "type")]
     pub kind: BackupType,
-    /// How much is copied.
+    /// Progress of the backup in percent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: Option<i32>,
-    /// UID of the PostgresBackup that asked for it.
+    /// UID of the PostgresBackup that requested the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub request: Option<String>,
 }
 
-/// A backup that somebody asked for and that was not made.
+/// A requested backup that failed.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FailedBackup {
     /// UID of the PostgresBackup.
     #[schemars(length(max = 64))]
     pub request: String,
-    /// Why, and what to do.
+    /// Why the backup failed, and what to do.
     #[schemars(length(max = 1024))]
     pub error: String,
 }
 
-/// What the leader is told of a PostgresBackup that asks for a backup.
+/// The request for a backup, as the operator passes it to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRequest {
-    /// UID of the PostgresBackup, which the backup keeps: so every later leader knows that it was made.
+    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders know that the request
+    /// is fulfilled.
     pub uid: String,
     /// Name of the repository.
     pub repository: String,
-    /// How much is copied.
+    /// The type of backup.
     #[serde(rename = "type")]
     pub kind: BackupType,
 }

@@ -1,8 +1,9 @@
 //! The schema of `PostgresCluster`.
 //!
-//! If the schema can refuse a value, the API server does so at admission, with a message that says what to write instead. The
-//! operator refuses all other invalid values in a condition. Only fields that work are here. `tests/crd.rs` tests limits and
-//! size; the end-to-end tests test the CEL rules on a real API server (K23).
+//! If the schema can express that a value is invalid, the API server refuses it at admission, with a message
+//! that says what to write instead. The operator reports all other invalid values in a condition. The schema
+//! contains only fields that are implemented. `tests/crd.rs` checks its limits and size, and the end-to-end
+//! tests check the CEL rules on a real API server (K23).
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
@@ -102,14 +103,15 @@ pub use update::{Update, UpdateStrategy};
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
 )]
 pub struct PostgresClusterSpec {
-    /// Major version of PostgreSQL, 15 to 19. When left out, the operator's default is chosen once and kept.
+    /// Major version of PostgreSQL, 15 to 19. When left out, the operator chooses its default once and keeps
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = ::parameters::NEWEST_MAJOR))]
     #[x_kube(validation = Rule::new(format!("self >= {}", ::parameters::OLDEST_MAJOR)).message(too_old().as_str()))]
     pub version: Option<i32>,
 
-    /// Image of PostgreSQL; stock images work. When left out, it is the operator's image for the version, which
-    /// follows PostgreSQL's minor versions as `update` allows.
+    /// Image of PostgreSQL; stock images work. When left out, the operator's default image for the version is
+    /// used and updated to new minor versions as `update` allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][A-Za-z0-9._/:@-]*$')")
@@ -128,11 +130,11 @@ pub struct PostgresClusterSpec {
     /// Volumes of the members.
     pub storage: Storage,
 
-    /// What an acknowledged write means.
+    /// How many copies of a write must exist before it is acknowledged.
     #[serde(default)]
     pub durability: Durability,
 
-    /// When and to whom the cluster fails over.
+    /// When the cluster fails over, and which standby it prefers.
     #[serde(default)]
     pub failover: Failover,
 
@@ -140,12 +142,12 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub postgres: Postgres,
 
-    /// Resources of PostgreSQL's container. Without any, 100m of CPU are requested and as much memory as the
-    /// parameters need, at least 512Mi; nothing is limited.
+    /// Resources of the PostgreSQL container. When left out, the container has no limits and requests 100m of
+    /// CPU and as much memory as the parameters need, at least 512Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Where members may run. Without any constraint they are spread over nodes and zones as far as these exist.
+    /// Where members may run. Without any constraint, they are spread over the available nodes and zones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
 
@@ -153,41 +155,45 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub security_context: SecurityContext,
 
-    /// The Services that lead to the primary and to the standbys.
+    /// The Services that route to the primary and to the standbys.
     #[serde(default)]
     pub services: Services,
 
-    /// The certificate that PostgreSQL shows to clients. By default it is from the cluster's own authority.
+    /// The certificate that PostgreSQL presents to clients. By default the cluster's own certificate
+    /// authority issues it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 
-    /// Who may connect to members.
+    /// The NetworkPolicy that restricts connections to members.
     #[serde(default)]
     pub network_policy: MemberNetworkPolicy,
 
-    /// How the first primary is made. May be corrected until there is data.
+    /// How the first primary is created. Can be changed until the cluster has data.
     #[serde(default)]
     pub bootstrap: Bootstrap,
 
-    /// Archives the write-ahead log and makes backups. To begin or end that replaces every member once.
+    /// Archives the write-ahead log and makes backups. Adding or removing this field replaces every member's
+    /// pod once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
 
-    /// Other namespaces whose PostgresRoles and PostgresDatabases are made in this cluster. Those of its own always are.
+    /// Other namespaces whose PostgresRoles and PostgresDatabases may refer to this cluster. The cluster's
+    /// own namespace is always allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 63)))]
     pub database_namespaces: Vec<String>,
 
-    /// When members get a newer image that this spec does not name.
+    /// When members are updated to a newer default image of the operator.
     #[serde(default)]
     pub update: Update,
 
-    /// A pod template that is merged over the generated one: adds and replaces, removes nothing.
+    /// A pod template that is merged over the generated one. It can add and replace values, but not remove
+    /// any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::preserved")]
     pub pod_template: Option<serde_json::Value>,
 
-    /// The operator leaves the cluster alone; elections go on.
+    /// Stops the operator from changing the cluster. Elections continue.
     #[serde(default)]
     pub paused: bool,
 
@@ -196,14 +202,14 @@ pub struct PostgresClusterSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Makes a rule apply only once there is data (K23). Until then every change is accepted, because it may correct the error that
-/// prevents the first primary.
+/// Makes a rule apply only once there is data (K23). Until then every change is accepted, because it may
+/// correct the error that prevents the first primary.
 fn once_there_is_data(rule: &str) -> String {
     format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule})")
 }
 
-/// The message for versions that are too old. For a plain limit in the schema, the API server would name only the number, but the
-/// user needs to know what to do with the old database.
+/// The message for versions that are too old. With a plain `minimum` in the schema, the API server would
+/// report only the number, but the user needs to know what to do with the old database.
 fn too_old() -> String {
     format!(
         "version: write {} or later; older versions of PostgreSQL do not work and get no more fixes. Dump the database and restore it into a new cluster",
@@ -211,7 +217,7 @@ fn too_old() -> String {
     )
 }
 
-/// Three members: one may fail while the others still acknowledge and elect.
+/// With three members, one can fail while the other two still acknowledge commits and elect a leader.
 fn default_instances() -> i32 {
     3
 }
@@ -221,15 +227,15 @@ fn default_instances() -> i32 {
 pub enum ImagePullPolicy {
     /// At every start of a container.
     Always,
-    /// When the node lacks it.
+    /// Only if the image is not on the node.
     #[default]
     IfNotPresent,
-    /// Not at all: the image must be on the node.
+    /// Never: the image must already be on the node.
     Never,
 }
 
 impl ImagePullPolicy {
-    /// The name in Kubernetes.
+    /// The value of `imagePullPolicy` in a container.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Always => "Always",
@@ -242,9 +248,10 @@ impl ImagePullPolicy {
 /// What happens to volumes at deletion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// Claims, record, authority, superuser's and application's Secrets stay; a cluster of the same name adopts them.
+    /// Keeps the claims, the record, the certificate authority, and the Secrets of the superuser and the
+    /// application. A new cluster of the same name adopts them.
     #[default]
     Retain,
-    /// Everything goes.
+    /// Deletes everything, including the volumes.
     Delete,
 }

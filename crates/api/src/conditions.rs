@@ -22,11 +22,11 @@ pub mod types {
     pub const IMAGE_OUTDATED: &str = "ImageOutdated";
     /// True when a member runs with parameters that need a restart.
     pub const PENDING_RESTART: &str = "PendingRestart";
-    /// True while a member keeps diverged WAL that nobody has deleted yet (§4 step 10).
+    /// True while a member keeps diverged WAL that has not been deleted yet (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
-    /// True while the password in a Secret of the cluster does not log in, because it was changed by SQL.
+    /// True while the password in a Secret of the cluster does not work, because it was changed by SQL.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
-    /// True while the superuser logs in over the network although nobody asked for that.
+    /// True while the superuser can log in over the network although the spec does not ask for that.
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
     /// True when there is a backup and the write-ahead log is archived.
     pub const BACKUP_HEALTHY: &str = "BackupHealthy";
@@ -48,12 +48,12 @@ pub mod reasons {
     pub const INITIALISING: &str = "Initialising";
     /// The first primary cannot be created before a user corrects something.
     pub const CANNOT_INITIALISE: &str = "CannotInitialise";
-    /// The record is missing although volumes exist (K15). It is restored once all members have reported what they
-    /// remember of it, otherwise by people.
+    /// The record is missing although volumes exist. It is rebuilt once all members have reported what they
+    /// remember of it; otherwise an administrator must restore it (K15).
     pub const RECORD_LOST: &str = "RecordLost";
     /// A lost record was restored from the reports of all members (§2).
     pub const RECORD_REBUILT: &str = "RecordRebuilt";
-    /// `pgwrite` does not lead to the primary of the current epoch yet.
+    /// `pgwrite` does not route to the primary of the current epoch yet.
     pub const ROUTE_PENDING: &str = "RoutePending";
     /// Everything is as the spec says.
     pub const SETTLED: &str = "Settled";
@@ -61,7 +61,7 @@ pub mod reasons {
     pub const ROLLING: &str = "Rolling";
     /// Members are being added or removed.
     pub const SCALING: &str = "Scaling";
-    /// A member is cloned anew on another node (K14).
+    /// A member is being cloned again on another node (K14).
     pub const REPLACING: &str = "Replacing";
     /// PostgreSQL restarts for changed parameters.
     pub const RESTARTING: &str = "Restarting";
@@ -69,17 +69,18 @@ pub mod reasons {
     pub const DIVERGED_WAL_KEPT: &str = "DivergedWalKept";
     /// No member keeps diverged WAL.
     pub const NOTHING_KEPT: &str = "NothingKept";
-    /// Somebody has changed the role, its password or its expiry by SQL, and the change stays.
+    /// The role, its password or its expiry was changed by SQL, and the operator does not revert that.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
-    /// The cluster is older than this option, and keeps the former behaviour, on which its clients may rely.
+    /// The cluster was created before this option existed and keeps the old behavior, because clients may
+    /// rely on it.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";
-    /// The members' agent does not know yet what the spec asks for.
+    /// The members' agent is too old to support what the spec asks for.
     pub const AGENT_TOO_OLD: &str = "AgentTooOld";
-    /// PostgreSQL has the role or database as its resource says.
+    /// The role or database in PostgreSQL matches its resource.
     pub const APPLIED: &str = "Applied";
     /// PostgreSQL refuses a role or database, or has another one of that name.
     pub const REFUSED_BY_POSTGRESQL: &str = "RefusedByPostgreSQL";
-    /// The leader has not made a role or database yet.
+    /// The leader has not created a role or database yet.
     pub const WAITING: &str = "Waiting";
     /// A role or database is in a namespace that its cluster does not allow.
     pub const NAMESPACE_NOT_ALLOWED: &str = "NamespaceNotAllowed";
@@ -89,7 +90,7 @@ pub mod reasons {
     pub const CLUSTER_NOT_FOUND: &str = "ClusterNotFound";
     /// The Secret with the password of a role does not exist or lacks the key.
     pub const PASSWORD_MISSING: &str = "PasswordMissing";
-    /// Only the user begins roll-outs of new default images.
+    /// `update.strategy` is `manual`, so the user must start the roll-out of a new default image.
     pub const MANUAL: &str = "Manual";
     /// No maintenance window is open.
     pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
@@ -107,7 +108,7 @@ pub mod reasons {
     pub const ALL_HEALTHY: &str = "AllHealthy";
     /// Some members are not ready or do not stream.
     pub const MEMBERS_MISSING: &str = "MembersMissing";
-    /// All members are ready, and one of them has a problem that needs a look.
+    /// All members are ready, but one of them reports a problem that needs attention.
     pub const MEMBER_PROBLEM: &str = "MemberProblem";
     /// Enough members stream.
     pub const QUORUM: &str = "Quorum";
@@ -119,15 +120,16 @@ pub mod reasons {
     pub const ACCEPTED: &str = "Accepted";
     /// The spec is refused; the running cluster stays as it was.
     pub const REFUSED: &str = "Refused";
-    /// PostgreSQL refuses parameters; the last good ones stay in force.
+    /// PostgreSQL refuses parameters; the last valid ones stay in effect.
     pub const PARAMETERS_REFUSED: &str = "ParametersRefused";
     /// The API server refuses the pod template; the running members stay as they are (K22).
     pub const POD_TEMPLATE_REFUSED: &str = "PodTemplateRefused";
-    /// Another owner has an object of the name that is needed.
+    /// An object with the required name exists and has another owner.
     pub const NAME_TAKEN: &str = "NameTaken";
     /// The first updated member did not become healthy in time.
     pub const FIRST_MEMBER_UNHEALTHY: &str = "FirstMemberUnhealthy";
-    /// A Service of a route had a selector (K1).
+    /// The selector of `pgwrite` or `pgread` was removed, because only the leader may choose their endpoints
+    /// (K1).
     pub const SELECTOR: &str = "SelectorTakenAway";
     /// Kubernetes refused an object.
     pub const OBJECT_REFUSED: &str = "ObjectRefused";
@@ -143,9 +145,9 @@ pub mod reasons {
     pub const BACKUP_DAMAGED: &str = "BackupDamaged";
     /// An archive lacks WAL that was written after its last backup.
     pub const WAL_MISSING: &str = "WalMissing";
-    /// Everything was restored into a temporary cluster, and every check held.
+    /// The restore into a temporary cluster and all checks succeeded.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
-    /// The backups could not be restored, or a check did not hold.
+    /// The backups could not be restored, or a check failed.
     pub const RESTORE_DRILL_FAILED: &str = "RestoreDrillFailed";
     /// There was no restore drill yet.
     pub const NO_RESTORE_DRILL: &str = "NoRestoreDrill";

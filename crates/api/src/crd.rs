@@ -16,18 +16,18 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
             if let Some(schema) =
                 version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut())
             {
-                tidy(schema);
-                bound_metadata(schema);
+                remove_nullable_and_unknown_formats(schema);
+                declare_metadata_limits(schema);
             }
         }
     }
     all
 }
 
-/// Declares the length of `metadata.name`, which rules on the root read. Without all of these declarations, the API
-/// server assumes an unlimited length and refuses the rules as too costly (K23). The limit is that of Kubernetes; the
-/// rules set a lower one.
-fn bound_metadata(root: &mut JSONSchemaProps) {
+/// Declares the maximum length of `metadata.name`, which CEL rules on the root object read. Without all of
+/// these declarations, the API server assumes an unlimited length and refuses the rules as too costly. The
+/// limit is that of Kubernetes; the rules set a lower one (K23).
+fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     let text =
         |max_length| JSONSchemaProps { type_: Some("string".to_owned()), max_length, ..Default::default() };
     let mut metadata = JSONSchemaProps { type_: Some("object".to_owned()), ..Default::default() };
@@ -39,20 +39,20 @@ fn bound_metadata(root: &mut JSONSchemaProps) {
     properties.insert("metadata".to_owned(), metadata);
 }
 
-/// Removes `nullable`, so that CEL's `has()` treats an explicit null as a missing field, and formats that API servers
-/// do not know, which cause warnings.
-fn tidy(schema: &mut JSONSchemaProps) {
+/// Without `nullable`, CEL's `has()` treats an explicit null as a missing field. Formats that API servers do
+/// not know would cause warnings.
+fn remove_nullable_and_unknown_formats(schema: &mut JSONSchemaProps) {
     schema.nullable = None;
     if let Some("uint8" | "uint16" | "uint32" | "uint64" | "uint") = schema.format.as_deref() {
         schema.format = None;
     }
     if let Some(properties) = schema.properties.as_mut() {
-        properties.values_mut().for_each(tidy);
+        properties.values_mut().for_each(remove_nullable_and_unknown_formats);
     }
     if let Some(JSONSchemaPropsOrBool::Schema(inner)) = schema.additional_properties.as_mut() {
-        tidy(inner);
+        remove_nullable_and_unknown_formats(inner);
     }
     if let Some(JSONSchemaPropsOrArray::Schema(inner)) = schema.items.as_mut() {
-        tidy(inner);
+        remove_nullable_and_unknown_formats(inner);
     }
 }

@@ -1,4 +1,4 @@
-//! Times that repeat, written as cron does: five fields, in UTC.
+//! Cron expressions with five fields, evaluated in UTC.
 
 use std::str::FromStr;
 
@@ -18,7 +18,7 @@ pub struct CronError {
     why: String,
 }
 
-/// Times that repeat.
+/// A parsed cron expression.
 #[derive(Clone, Debug)]
 pub struct Cron(croner::Cron);
 
@@ -33,7 +33,7 @@ impl FromStr for Cron {
             error(format!("is no cron expression ({})", why.trim_end_matches('.')))
         })?;
         let cron = Self(cron);
-        // Such as the 31st of February.
+        // An expression can be well-formed and still never match, such as February 31.
         if cron.next(Timestamp::UNIX_EPOCH).is_none() {
             return Err(error("never comes".to_owned()));
         }
@@ -53,7 +53,7 @@ impl Cron {
     }
 }
 
-/// Seconds since 1970 in UTC, which never skips or repeats a time of day.
+/// Seconds since 1970. Implements croner's time trait in UTC, which never skips or repeats a time of day.
 #[derive(Clone, Copy, Debug)]
 struct Second(i64);
 
@@ -115,13 +115,13 @@ impl CronDateTime for Second {
 mod tests {
     use super::*;
 
-    fn around(text: &str, now: &str) -> (String, String) {
+    fn last_and_next(text: &str, now: &str) -> (String, String) {
         let (cron, now): (Cron, Timestamp) = (text.parse().unwrap(), now.parse().unwrap());
         (cron.last(now).unwrap().to_string(), cron.next(now).unwrap().to_string())
     }
 
     #[test]
-    fn times_are_those_of_cron_in_utc() {
+    fn occurrences_are_computed_in_utc() {
         // A Thursday.
         let now = "2026-12-24T12:00:00Z";
         for (text, last, next) in [
@@ -134,12 +134,12 @@ mod tests {
             ("@daily", "2026-12-24T00:00:00Z", "2026-12-25T00:00:00Z"),
             ("@weekly", "2026-12-20T00:00:00Z", "2026-12-27T00:00:00Z"),
         ] {
-            assert_eq!(around(text, now), (last.to_owned(), next.to_owned()), "{text}");
+            assert_eq!(last_and_next(text, now), (last.to_owned(), next.to_owned()), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_expression_is_refused_with_what_to_write() {
+    fn invalid_expressions_are_refused_with_an_example() {
         for (text, why) in [
             ("", "no cron expression"),
             ("nightly", "no cron expression"),

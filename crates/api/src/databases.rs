@@ -1,7 +1,7 @@
 //! The schema of `PostgresRole` and `PostgresDatabase`, and the names that they may have in PostgreSQL.
 //!
-//! The operator renders all roles and databases of a cluster into [`WantedObjects`]. The leading agent creates them and
-//! reports the result in [`Applied`].
+//! The operator renders all roles and databases of a cluster into [`WantedObjects`]. The leading agent
+//! creates them and reports the result in [`Applied`].
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
@@ -11,7 +11,8 @@ mod agent_interface;
 
 pub use agent_interface::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 
-/// A role of PostgreSQL. One that may log in gets a Secret `<name>-login` with the same keys as `<cluster>-app`.
+/// A role in PostgreSQL. A role that may log in gets a Secret `<name>-login` with the same keys as
+/// `<cluster>-app`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "matriarch.dev",
@@ -48,25 +49,25 @@ pub struct PostgresRoleSpec {
     /// The cluster that the role is in.
     pub cluster: ClusterReference,
 
-    /// Name of the role in PostgreSQL. By default that of this object.
+    /// Name of the role in PostgreSQL. Defaults to the name of this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub name: Option<String>,
 
-    /// Whether the role may log in. Its Secret is made only then.
+    /// Whether the role may log in. Only such a role gets a Secret.
     #[serde(default = "yes")]
     pub login: bool,
 
-    /// The database in the URIs of the role's Secret. By default the one with the name of the role.
+    /// The database in the URIs of the role's Secret. Defaults to the name of the role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub database: Option<String>,
 
-    /// Where the password is. By default one is generated.
+    /// The Secret with the role's password. When left out, a password is generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_secret: Option<SecretKey>,
 
-    /// Roles whose rights this one has, too, such as `pg_read_all_data`.
+    /// Roles whose privileges this role inherits, such as `pg_read_all_data`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$")))]
     pub member_of: Vec<String>,
@@ -113,7 +114,7 @@ pub struct PostgresDatabaseSpec {
     /// The cluster that the database is in.
     pub cluster: ClusterReference,
 
-    /// Name of the database in PostgreSQL. By default that of this object.
+    /// Name of the database in PostgreSQL. Defaults to the name of this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub name: Option<String>,
@@ -122,12 +123,14 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub owner: String,
 
-    /// Extensions in the database. List each one after those that it depends on. Extensions are never dropped.
+    /// Extensions in the database. List each one after those that it depends on. Extensions are never
+    /// dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
 
-    /// What other roles may do with the tables of the schema `public`, also with those that the owner makes later.
+    /// Privileges of other roles on the tables in the schema `public`, including tables that the owner
+    /// creates later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["role".into()]))]
@@ -141,22 +144,22 @@ pub struct PostgresDatabaseSpec {
 /// What happens to a role or database when its object is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// It stays, with everything in it, and so does the Secret of a role.
+    /// Keeps the role with its Secret, or the database with its contents.
     #[default]
     Retain,
-    /// It is dropped. The object stays until that is done.
+    /// Drops the role or database. The object is not removed until that has succeeded.
     Delete,
 }
 
-/// An extension.
+/// A PostgreSQL extension.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Extension {
-    /// Its name, such as `pg_trgm`. The image must have it.
+    /// Name of the extension, such as `pg_trgm`. The image must contain it.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension
-    /// that only a superuser can make.
+    /// The schema for the extension's functions and types, which must exist. Defaults to `public`, or to
+    /// `extensions` for an extension that only a superuser can create.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub schema: Option<String>,
@@ -169,7 +172,7 @@ pub struct Grant {
     /// Name of the role in PostgreSQL.
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub role: String,
-    /// What it may do.
+    /// What the role may do with the tables.
     pub access: Access,
 }
 
@@ -183,14 +186,15 @@ pub enum Access {
     Write,
 }
 
-/// A PostgresCluster.
+/// A reference to a PostgresCluster.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterReference {
     /// Name of the PostgresCluster.
     #[schemars(length(min = 1, max = 40))]
     pub name: String,
-    /// Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
+    /// Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
+    /// namespace must list this object's namespace in `spec.databaseNamespaces`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
@@ -218,12 +222,14 @@ pub struct ObjectStatus {
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
-    /// Digest of the state that the conditions describe. They stay until a new leader has checked the database.
+    /// Digest of the request that the conditions refer to. The conditions are kept until a new leader has
+    /// checked the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,
 
-    /// Conditions: `Ready`, and `PasswordsDiffer` for a role whose Secret may not log in.
+    /// Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
+    /// Secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -238,7 +244,7 @@ fn password() -> String {
     "password".to_owned()
 }
 
-/// A kind of object in PostgreSQL that has a resource.
+/// The kinds of PostgreSQL objects that custom resources manage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A role.
@@ -256,8 +262,8 @@ impl Kind {
         }
     }
 
-    /// Returns why this name is refused; `None` for a valid one. The schema cannot refuse all of them, because the name
-    /// may be that of the resource itself.
+    /// Returns why this name is refused, or `None` if it is valid. The schema cannot do this check, because
+    /// the name may come from `metadata.name`.
     pub fn refusal(self, name: &str) -> Option<String> {
         let reserved = match self {
             Self::Role => ["postgres", "public", "none"].as_slice(),
@@ -285,7 +291,8 @@ impl Kind {
     }
 }
 
-/// PostgreSQL's own roles without access to the server's files and programs.
+/// The predefined roles that `memberOf` may name. None of them gives access to the server's files or
+/// programs.
 const GROUPS: [&str; 11] = [
     "pg_checkpoint",
     "pg_create_subscription",
@@ -300,7 +307,7 @@ const GROUPS: [&str; 11] = [
     "pg_write_all_data",
 ];
 
-/// Returns why no role may be a member of this one; `None` if it may.
+/// Returns why `memberOf` must not name this role, or `None` if it may.
 pub fn group_refusal(name: &str) -> Option<String> {
     if GROUPS.contains(&name) {
         return None;

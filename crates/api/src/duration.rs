@@ -1,4 +1,5 @@
-//! Durations such as `500ms`, `2s` or `1m30s`, in a notation that the schema, CEL's `duration()` and this code accept.
+//! Durations such as `500ms`, `2s` or `1m30s`, in a notation that the schema, CEL's `duration()` and this
+//! code accept.
 
 use std::{fmt, str::FromStr};
 
@@ -16,12 +17,12 @@ pub struct DurationError {
     text: String,
 }
 
-/// The syntax, as a CEL condition on `field`.
+/// Returns a CEL condition that `field` has the syntax of a duration.
 pub(crate) fn cel_is_duration(field: &str) -> String {
     format!("{field}.matches('^([0-9]{{1,7}}(ms|s|m|h)){{1,4}}$')")
 }
 
-/// A CEL rule on a duration: its syntax and its bounds.
+/// Returns a CEL rule that checks the syntax and the range of a duration.
 pub(crate) fn cel_between(least: &str, most: &str) -> String {
     let syntax = cel_is_duration("self");
     format!("{syntax} && duration(self) >= duration('{least}') && duration(self) <= duration('{most}')")
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_with_an_example() {
+    fn refuses_invalid_durations_with_an_example() {
         for text in ["", "2", "s", "2 s", "-1s", "1.5s", "2d", "99999999999999999999s", "2s ", "２s"] {
             let error = text.parse::<Duration>().unwrap_err();
             assert!(error.to_string().contains("1m30s"), "{text}");

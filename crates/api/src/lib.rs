@@ -1,9 +1,9 @@
 //! The custom resources, and all names and formats that the operator and the agents share.
 //!
-//! This crate defines the schema of the resources (limits, defaults, CEL rules and the messages that users see), the
-//! names of all derived objects, labels, annotations, ports and paths, and [`MemberSettings`], with which the operator
-//! tells members what to do. It has no client for Kubernetes. `tests/crd.rs` checks that the committed YAML is
-//! generated from this code and stays small.
+//! This crate defines the schema of the resources (limits, defaults, CEL rules and the messages that users
+//! see), the names of all derived objects, labels, annotations, ports and paths, and [`MemberSettings`], with
+//! which the operator tells members what to do. It has no client for Kubernetes. `tests/crd.rs` checks that
+//! the committed YAML is generated from this code and stays small.
 
 #![warn(missing_docs)]
 #![expect(

@@ -1,7 +1,8 @@
 //! The names of objects, labels, annotations, ports and paths.
 //!
-//! Operator and agent must use the same ones, so neither may build such a name itself. A cluster's name has at most
-//! [`MAX_CLUSTER_NAME`] characters, which keeps every derived name within Kubernetes' limit of 63 (tested below).
+//! The operator and the agent must agree on them, so neither may build a name itself. A cluster's name has
+//! at most [`MAX_CLUSTER_NAME`] characters, which keeps every derived name within Kubernetes' limit of 63
+//! (tested below).
 
 pub mod labels;
 pub mod paths;
@@ -11,7 +12,7 @@ pub mod ports;
 pub const MAX_CLUSTER_NAME: usize = 40;
 /// The pool that every cluster has; its StatefulSet has the cluster's own name.
 pub const DEFAULT_POOL: &str = "default";
-/// The claim template of the data volume; claims are called `pgdata-<pod>`.
+/// The claim template of the data volume. Claims are named `pgdata-<pod>`.
 pub const DATA_CLAIM: &str = "pgdata";
 /// The container that runs the supervisor, the agent and PostgreSQL.
 pub const CONTAINER: &str = "postgres";
@@ -19,10 +20,11 @@ pub const CONTAINER: &str = "postgres";
 pub const INSTALL_CONTAINER: &str = "install-agent";
 /// The key in the settings ConfigMap that holds [`crate::MemberSettings`].
 pub const SETTINGS_KEY: &str = "settings.json";
-/// The key in the Secret of [`databases_secret`] that holds [`crate::databases::WantedObjects`]. The ConfigMap with the
-/// settings has the digest of that text under the same key.
+/// The key in the Secret of [`databases_secret`] that holds [`crate::databases::WantedObjects`]. The
+/// ConfigMap with the settings has the digest of that text under the same key.
 pub const DATABASES_KEY: &str = "databases.json";
-/// The key in the settings ConfigMap that holds the [`crate::backups::BackupRequest`]s; there is none without any.
+/// The key in the settings ConfigMap that holds the [`crate::backups::BackupRequest`]s. It is absent if there
+/// are no requests.
 pub const BACKUPS_KEY: &str = "backups.json";
 /// The finalizer with which the operator deletes a cluster's objects in order (K15).
 pub const FINALIZER: &str = "matriarch.dev/ordered-deletion";
@@ -56,12 +58,12 @@ pub fn headless_service(cluster: &str) -> String {
     format!("{cluster}-pods")
 }
 
-/// The default name of the Service that leads to the primary.
+/// The default name of the Service that routes to the primary.
 pub fn write_service(cluster: &str) -> String {
     format!("{cluster}-pgwrite")
 }
 
-/// The default name of the Service that leads to the standbys.
+/// The default name of the Service that routes to the standbys.
 pub fn read_service(cluster: &str) -> String {
     format!("{cluster}-pgread")
 }
@@ -96,13 +98,14 @@ pub fn app_secret(cluster: &str) -> String {
     format!("{cluster}-app")
 }
 
-/// The Secret with the roles and databases that the leader makes; there is none in a cluster without such resources.
+/// The Secret with the roles and databases that the leader must create. It exists only if the cluster has
+/// PostgresRoles or PostgresDatabases.
 pub fn databases_secret(cluster: &str) -> String {
     format!("{cluster}-databases")
 }
 
-/// The Secret that the applications of a PostgresRole use. No Secret of a cluster has this suffix, so the names cannot
-/// collide.
+/// The Secret that the applications of a PostgresRole use. No Secret of a cluster has this suffix, so the
+/// names cannot collide.
 pub fn login_secret(role: &str) -> String {
     format!("{role}-login")
 }
@@ -117,14 +120,15 @@ pub fn repository(cluster: &str) -> String {
     format!("{cluster}-repository")
 }
 
-/// The PostgresBackup that shows a backup which nobody asked for. Names in the repository are such as
-/// `20261220-010000F_20261224-010000I`, and the last part alone is unique.
+/// The PostgresBackup that the operator creates for a backup without a request, such as a scheduled one.
+/// Names in the repository look like `20261220-010000F_20261224-010000I`, and the last part alone is unique.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {
     let own = backup.rsplit('_').next().unwrap_or(backup);
     format!("{cluster}-{}", own.to_ascii_lowercase())
 }
 
-/// The temporary PostgresCluster of a restore drill. That of a long name has the name's hash in place of its end.
+/// The temporary PostgresCluster of a restore drill. A name that would be too long is truncated and made
+/// unique with a hash.
 pub fn restore_drill(cluster: &str) -> String {
     const END: &str = "-drill";
     if cluster.len() + END.len() <= MAX_CLUSTER_NAME {
@@ -172,7 +176,7 @@ pub fn network_policy(cluster: &str) -> String {
     format!("{cluster}-members")
 }
 
-/// The host name of a member within the cluster's DNS; the TLS name of replication connections (K5).
+/// The DNS name of a member. Replication connections verify it in the server certificate (K5).
 pub fn member_host(cluster: &str, namespace: &str, pod: &str) -> String {
     format!("{pod}.{}.{namespace}.svc", headless_service(cluster))
 }

@@ -1,16 +1,15 @@
 //! Refuses parameters of PostgreSQL that users must not set.
 //!
-//! The code checks the spelling in any case, the syntax and minimum values, so that no name or value can add a line to
-//! a configuration file. The list follows `docs/protocol.md` §2 "Settings". An admission policy of the chart refuses
-//! the same names earlier; `tests/crd.rs` compares its list with this one.
+//! Names are compared case-insensitively. The check also covers minimum values, and the syntax, so that no
+//! name or value can inject a line into a configuration file. The list of names follows `docs/protocol.md` §2
+//! "Settings". An admission policy of the chart refuses the same names earlier; `tests/crd.rs` compares the
+//! two lists.
 
-/// The most parameters that a cluster may set.
+/// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;
 
 pub use ::parameters::{MINIMUMS, OWNED, OWNED_PREFIXES, hba};
 
-/// The parameter for logical replication, and the message for users who set it.
-const WAL_LEVEL: &str = "wal_level";
 const NO_LOGICAL_REPLICATION: &str = "clusters do not publish by logical replication yet, since its slots would not survive a failover; remove it";
 
 /// Why a parameter is refused.
@@ -55,10 +54,10 @@ pub enum ParameterError {
     TooLow {
         /// The name as written.
         name: String,
-        /// The least value.
+        /// The lowest allowed value.
         minimum: u64,
     },
-    /// The same parameter is there twice in different case.
+    /// The parameter appears twice, spelled in different case.
     #[error("postgres.parameters.{name}: is there twice; names are the same in upper and lower case")]
     Twice {
         /// The name as written.
@@ -66,7 +65,8 @@ pub enum ParameterError {
     },
 }
 
-/// Checks one parameter. Both the operator and the agent call this, because the other one may have another version.
+/// Checks one parameter. The agent repeats the operator's check, because the two may be of different
+/// versions.
 pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     let is_word = |word: &str| {
         word.bytes().next().is_some_and(|first| first.is_ascii_alphabetic() || first == b'_')
@@ -76,25 +76,23 @@ pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
         Some((class, rest)) => is_word(class) && is_word(rest),
         None => is_word(name),
     };
-    let owner = || name.to_owned();
     if !well_formed || name.len() > 127 {
-        return Err(ParameterError::Name { name: owner() });
+        return Err(ParameterError::Name { name: name.into() });
     }
-    let lower = name.to_ascii_lowercase();
-    if lower == "shared_preload_libraries" {
-        return Err(ParameterError::OwnField { name: owner(), field: "postgres.sharedPreloadLibraries" });
+    if name.eq_ignore_ascii_case("shared_preload_libraries") {
+        return Err(ParameterError::OwnField { name: name.into(), field: "postgres.sharedPreloadLibraries" });
     }
-    if lower == WAL_LEVEL {
-        return Err(ParameterError::LogicalReplication { name: owner() });
+    if name.eq_ignore_ascii_case("wal_level") {
+        return Err(ParameterError::LogicalReplication { name: name.into() });
     }
     if ::parameters::is_owned(name) {
-        return Err(ParameterError::Owned { name: owner() });
+        return Err(ParameterError::Owned { name: name.into() });
     }
     if value.chars().count() > crate::scalar::MAX_LENGTH as usize || value.chars().any(char::is_control) {
-        return Err(ParameterError::Value { name: owner() });
+        return Err(ParameterError::Value { name: name.into() });
     }
     if let Some(minimum) = ::parameters::too_low(name, value) {
-        return Err(ParameterError::TooLow { name: owner(), minimum });
+        return Err(ParameterError::TooLow { name: name.into(), minimum });
     }
     Ok(())
 }
@@ -116,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_what_users_need() {
+    fn accepts_ordinary_parameters() {
         for (name, value) in [
             ("shared_buffers", "1GB"),
             ("pg_stat_statements.max", "5000"),
@@ -133,12 +131,8 @@ mod tests {
         for name in ["fsync", "FSYNC", "Synchronous_Standby_Names", "primary_conninfo", "restore_command"] {
             assert!(matches!(check(name, "off"), Err(ParameterError::Owned { .. })), "{name}");
         }
-        assert!(
-            check("shared_preload_libraries", "x")
-                .unwrap_err()
-                .to_string()
-                .contains("sharedPreloadLibraries")
-        );
+        let refused = check("shared_preload_libraries", "x").unwrap_err().to_string();
+        assert!(refused.contains("sharedPreloadLibraries"));
     }
 
     #[test]
@@ -148,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_smuggles_a_line() {
+    fn names_and_values_cannot_inject_a_line() {
         assert!(matches!(check("work_mem", "1MB\nfsync=off"), Err(ParameterError::Value { .. })));
         for name in ["work_mem = 1\nfsync", "work mem", "", "a.b.c", "1x", "wörk", "x'"] {
             assert!(matches!(check(name, "1"), Err(ParameterError::Name { .. })), "{name}");
@@ -156,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn replication_keeps_room() {
+    fn refuses_too_few_replication_slots() {
         assert_eq!(
             check("max_replication_slots", "5"),
             Err(ParameterError::TooLow { name: "max_replication_slots".into(), minimum: 20 })
@@ -164,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_name_in_another_case_is_the_same() {
+    fn refuses_duplicates_that_differ_only_in_case() {
         let refused = check_all([("Work_Mem", "1MB"), ("fsync", "off"), ("work_mem", "2MB")]);
         assert_eq!(
             refused,

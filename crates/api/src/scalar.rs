@@ -1,19 +1,21 @@
 //! A value that users may write without quotes: `max_connections: 200`, `cpu: 0.5`, `jit: off`.
 //!
-//! Numbers keep their decimal notation. YAML has only two values for `on`, `yes` and `true`, and their opposites; they
-//! become `on` and `off`, which every parameter with such values accepts.
+//! Numbers keep their decimal notation. YAML parses `on`, `yes` and `true` and their opposites as booleans,
+//! so the original spelling is lost. Booleans become `on` and `off`, which every parameter with such values
+//! accepts.
 
 use std::fmt;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-/// Text that may also be written as a number or a truth value. Always serialised as a string.
+/// Text that may also be written as a number or a boolean. Always serialized as a string.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct Scalar(String);
 
-/// The longest value in characters. PostgreSQL has no limit, but the cost of CEL rules needs one (K23).
+/// The maximum length of a value in characters. PostgreSQL has no limit, but the API server needs one to
+/// estimate the cost of CEL rules (K23).
 pub(crate) const MAX_LENGTH: u32 = 1024;
 
 impl Scalar {
@@ -86,9 +88,9 @@ impl JsonSchema for Scalar {
     }
 }
 
-/// Accepts any value but an object or a list. `x-kubernetes-int-or-string` would refuse `0.5` and `off` with an
-/// unhelpful message, and schemas have no type "string, number or boolean". So the type stays open, and contradictory
-/// bounds exclude objects and lists.
+/// Accepts any value but an object or a list. `x-kubernetes-int-or-string` would refuse `0.5` and `off` with
+/// an unhelpful message, and schemas have no type "string, number or boolean". So the type stays open, and
+/// contradictory bounds exclude objects and lists.
 pub(crate) fn schema_of_scalar(max_length: u32, pattern: &str) -> Schema {
     json_schema!({
         "x-kubernetes-preserve-unknown-fields": true,
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn truth_values_become_what_postgresql_takes_everywhere() {
+    fn booleans_become_on_and_off() {
         let values: Vec<Scalar> = serde_json::from_str("[true, false]").unwrap();
         assert_eq!(values.iter().map(Scalar::as_str).collect::<Vec<_>>(), ["on", "off"]);
     }

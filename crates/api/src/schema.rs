@@ -1,21 +1,19 @@
 //! Parts of the schema that schemars cannot derive: embedded Kubernetes types and objects with any content.
 //!
-//! The descriptions of embedded types would make the CRD large, and their missing limits would make CEL rules costly,
-//! so both are corrected here (K23).
+//! Embedded types lose their descriptions, which would make the CRD large. They also get size limits, without
+//! which the API server would consider CEL rules too costly (K23).
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::Value;
 
 use crate::scalar::schema_of_scalar;
 
-/// Items that any embedded list may have at most.
+// Size limits for the lists, maps and strings in embedded types.
 const MAX_ITEMS: u64 = 64;
-/// Properties that any embedded map may have at most.
 const MAX_PROPERTIES: u64 = 64;
-/// Characters that any embedded string may have at most.
 const MAX_LENGTH: u64 = 1024;
 
-/// The schema of a Kubernetes type, without descriptions and with bounds everywhere.
+/// The schema of a Kubernetes type, without descriptions and with size limits everywhere.
 pub(crate) fn embedded<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = generator.subschema_for::<T>().to_value();
     trim(&mut schema);
@@ -48,11 +46,11 @@ pub(crate) fn quantities(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Removes descriptions and adds the missing bounds, recursively.
-pub(crate) fn trim(schema: &mut Value) {
+/// Recursively removes descriptions and adds missing size limits.
+fn trim(schema: &mut Value) {
     let Value::Object(object) = schema else { return };
     object.remove("description");
-    bound(object);
+    add_size_limits(object);
     for key in ["properties", "items", "additionalProperties"] {
         match (key, object.get_mut(key)) {
             ("properties", Some(Value::Object(properties))) => properties.values_mut().for_each(trim),
@@ -62,7 +60,7 @@ pub(crate) fn trim(schema: &mut Value) {
     }
 }
 
-fn bound(object: &mut serde_json::Map<String, Value>) {
+fn add_size_limits(object: &mut serde_json::Map<String, Value>) {
     let is = |object: &serde_json::Map<String, Value>, name: &str| match object.get("type") {
         Some(Value::String(one)) => one == name,
         Some(Value::Array(several)) => several.iter().any(|one| one == name),

@@ -1,9 +1,9 @@
 //! The interface between the operator and members: `settings.json` in the ConfigMap `<cluster>-settings`.
 //!
-//! The operator renders it. Each agent watches it by its name and keeps the last copy beside PGDATA (K10), so that
-//! agents need no right to read PostgresClusters. Its content describes a *wanted state*, so reading it again changes
-//! nothing, and no value can make a member break the protocol. The format has a version. Both sides ignore unknown
-//! fields, and every field but the identity has a default.
+//! The operator renders the file. Each agent watches the ConfigMap by name and keeps the last copy beside
+//! PGDATA, so agents need no permission to read PostgresClusters (K10). The file describes a *desired state*,
+//! so applying it again changes nothing, and no value can make a member break the protocol. The format has a
+//! version. Both sides ignore unknown fields, and most fields have a default.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,30 +22,30 @@ pub struct MemberSettings {
     pub format: u32,
     /// `metadata.generation` of the PostgresCluster that this was rendered from.
     pub generation: i64,
-    /// The cluster.
+    /// The cluster that these settings belong to.
     pub cluster: ClusterIdentity,
     /// Major version of PostgreSQL that the image must have.
     pub version: i32,
     /// The members that should exist, by pod name.
     #[serde(default)]
     pub members: BTreeMap<String, MemberPlan>,
-    /// Members that will stop soon, for a while or for good. They leave the electorate, cannot become the leader, and
-    /// start a switchover if they lead. If such a member is not in `members`, it is removed for good, and its slot may
-    /// be dropped.
+    /// Members that will stop soon, temporarily or permanently. They leave the electorate, cannot become the
+    /// leader, and start a switchover if they lead. If such a member is not in `members`, it is being removed
+    /// permanently, and its replication slot may be dropped.
     #[serde(default)]
     pub handover_away: BTreeSet<String>,
-    /// Members that should restart PostgreSQL now *if* parameters wait for that. The operator names one at a time,
-    /// until its `status.members[].pendingRestart` is false.
+    /// Members that should restart PostgreSQL now *if* changed parameters need a restart. The operator lists
+    /// one member at a time, until its `status.members[].pendingRestart` is false.
     #[serde(default)]
     pub restart: BTreeSet<String>,
     /// Settings of PostgreSQL, already checked by [`crate::parameters::check_all`].
     #[serde(default)]
     pub postgres: PostgresSettings,
-    /// `spec.storage.size` in bytes. Members use the smaller one of this and the measured size, because a volume that
-    /// is a plain directory has the size of its disk. `None` from an older operator.
+    /// `spec.storage.size` in bytes. Members use this or the measured size, whichever is smaller, because a
+    /// volume that is a plain directory reports the size of the whole disk. Older operators do not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_bytes: Option<u64>,
-    /// What an acknowledged write means.
+    /// When a write is acknowledged.
     #[serde(default)]
     pub durability: DurabilitySettings,
     /// When the leader is replaced.
@@ -53,10 +53,11 @@ pub struct MemberSettings {
     pub failover: FailoverSettings,
     /// Services whose slices the leader writes.
     pub services: ServiceSettings,
-    /// How the first primary is made, and which role and database the Secret `<cluster>-app` is for.
+    /// How the first primary is created, and which role and database the Secret `<cluster>-app` is for.
     #[serde(default)]
     pub init: Init,
-    /// Where the write-ahead log is archived and backups are made, each repository with its `encryptionSecret`.
+    /// Where the write-ahead log is archived and backups are stored. Every repository has its
+    /// `encryptionSecret` filled in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
     /// The backups from which the first primary gets its data, instead of `init`.
@@ -65,13 +66,13 @@ pub struct MemberSettings {
     /// `spec.paused`. Elections continue, but members ignore `handover_away` and `restart`.
     #[serde(default)]
     pub paused: bool,
-    /// A promotion that a human forces.
+    /// A promotion that a user forces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promote: Option<ForcedPromotion>,
 }
 
-/// Forces the election of a member, although acknowledged commits may be lost. It has an effect at most once, because
-/// the election ends the epoch that it names.
+/// Forces the election of a member, although acknowledged commits may be lost. It has an effect at most once,
+/// because the election ends the epoch that it names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ForcedPromotion {
@@ -87,26 +88,27 @@ pub struct ForcedPromotion {
 pub struct ClusterIdentity {
     /// Name of the PostgresCluster.
     pub name: String,
-    /// Its namespace.
+    /// Namespace of the PostgresCluster.
     pub namespace: String,
-    /// UID of the present PostgresCluster object, for owner references and the status.
+    /// UID of the current PostgresCluster object, for owner references and the status.
     pub uid: String,
-    /// The identity of the data, which promises and the record have, too. It is the UID of the *first* PostgresCluster
-    /// of this data, and stays the same when a cluster is deleted with `Retain` and created again.
+    /// Identifies the data, and is also stored in the members' promises and in the record. It is the UID of
+    /// the *first* PostgresCluster with this data, so it stays the same when a cluster is deleted with
+    /// `Retain` and created again.
     pub identity: String,
 }
 
-/// The role that a member may have.
+/// The settings of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberPlan {
     /// Pool of the member.
     #[serde(default = "default_pool")]
     pub pool: String,
-    /// Whether it may be in electorates and become the leader.
+    /// Whether the member may be in electorates and become the leader.
     #[serde(default = "yes")]
     pub electable: bool,
-    /// Whether `pgread` may lead to it.
+    /// Whether `pgread` may route to the member.
     #[serde(default = "yes")]
     pub serves_reads: bool,
     /// Among equally good candidates, the one with the highest priority wins.
@@ -114,7 +116,7 @@ pub struct MemberPlan {
     pub priority: i32,
     /// The host name for TLS (K5). It is never resolved.
     pub host: String,
-    /// The zone of its node, for the status. `None` if the operator may not read Nodes.
+    /// The zone of the member's node, for the status. `None` if the operator may not read Nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
@@ -132,15 +134,15 @@ pub struct PostgresSettings {
     /// The Secret that has the values for `$(key)` in options of these lines. Members may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<String>,
-    /// From where the superuser may log in. Without a value, from an older operator, it may log in from anywhere.
+    /// Where the superuser may log in from. Older operators do not set it, which means from anywhere.
     pub superuser_login: SuperuserLogin,
 }
 
-/// What an acknowledged write means.
+/// When a write is acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DurabilitySettings {
-    /// Whether commits wait.
+    /// Whether commits wait for standbys.
     pub mode: DurabilityMode,
     /// How many standbys a commit waits for.
     pub acks: u32,
@@ -161,13 +163,13 @@ impl Default for DurabilitySettings {
     }
 }
 
-/// When the leader is replaced; milliseconds.
+/// The timeouts that decide when the leader is replaced, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailoverSettings {
-    /// Silence of the leader before the others elect.
+    /// How long the leader must be silent before the standbys elect a new one.
     pub detection_ms: u64,
-    /// How long a leader may go on without hearing from any other member.
+    /// How long a leader may keep serving without hearing from any other member.
     pub fence_ms: u64,
     /// How long writes wait for missing standbys.
     pub shrink_after_ms: u64,
@@ -187,9 +189,9 @@ impl Default for FailoverSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceSettings {
-    /// The Service that leads to the primary.
+    /// The Service that routes to the primary.
     pub write: String,
-    /// The Service that leads to the standbys.
+    /// The Service that routes to the standbys.
     pub read: String,
     /// How far behind a standby may be to be listed in `read`, in bytes.
     pub read_max_lag_bytes: u64,
@@ -216,7 +218,7 @@ fn yes() -> bool {
 /// Why settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// Not JSON, or a field of another type.
+    /// The text is not JSON, or a field has the wrong type.
     #[error("settings are not readable")]
     Read(#[source] serde_json::Error),
     /// A newer operator has written the settings in an unknown format.
@@ -252,7 +254,7 @@ impl MemberSettings {
         serde_json::to_string_pretty(self).map_err(SettingsError::Read)
     }
 
-    /// The plan for a pod; `None` if it should not exist.
+    /// The settings of the member with this pod name; `None` if the member should not exist.
     pub fn member(&self, pod: &str) -> Option<&MemberPlan> {
         self.members.get(pod)
     }

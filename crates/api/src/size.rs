@@ -1,4 +1,5 @@
-//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, without milli-bytes and exponents.
+//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, without milli-bytes and
+//! exponents.
 
 use std::{fmt, str::FromStr};
 
@@ -31,23 +32,14 @@ const UNITS: [(&str, u64); 11] = [
     ("P", 1_000_000_000_000_000),
 ];
 
-/// A CEL rule for the syntax and the minimum of a size.
+/// Returns a CEL rule that checks the syntax and the minimum of a size.
 pub(crate) fn cel_at_least(least: &str) -> String {
-    let syntax = cel_is_size("self");
+    let syntax = r"self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')";
     format!("{syntax} && !quantity(self).isLessThan(quantity('{least}'))")
-}
-
-/// The syntax, as a CEL condition on `field`.
-pub(crate) fn cel_is_size(field: &str) -> String {
-    format!(r"{field}.matches('^[0-9]{{1,15}}(\\.[0-9]{{1,3}})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')")
 }
 
 #[allow(missing_docs, reason = "the names say it all")]
 impl Size {
-    pub const fn from_bytes(bytes: u64) -> Self {
-        Self(bytes)
-    }
-
     pub const fn from_mebibytes(mebibytes: u64) -> Self {
         Self(mebibytes << 20)
     }
@@ -149,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_with_an_example() {
+    fn refuses_invalid_sizes_with_an_example() {
         for text in
             ["", "Gi", "-1Gi", "10GB", "10 Gi", "1.Gi", "1.2345Gi", "100m", "1e3", "99999999999999999P"]
         {

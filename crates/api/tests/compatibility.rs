@@ -1,5 +1,5 @@
-//! The current CRD accepts every object that a released CRD accepted, because stored objects and manifests outlive the
-//! version of the operator that they were written for.
+//! The current CRD accepts every object that a released CRD accepted, because stored objects and manifests
+//! outlive the version of the operator that they were written for.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -8,18 +8,19 @@ mod samples;
 use samples::{assert_says, samples, text};
 use serde_json::{Value, json};
 
-/// CEL rules that changed since a release and were shown to refuse nothing new. A test cannot derive that from a text.
+/// CEL rules that changed since a release and are known to refuse nothing new. They are listed here because a
+/// test cannot derive that from the text of a rule.
 const SHOWN_TO_BE_WIDER: [&str; 9] = [
-    // The released rules, which refuse a change only once there is data.
+    // The released rules, restricted to clusters that have data.
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass))",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!isQuantity(self.spec.storage.size) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >= 0)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) && (!has(self.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap))",
     // Replaces `minimum: 15`, to give a better message.
     "self >= 15",
-    // The released rule, which also accepts 0 instances.
+    // The released rule, extended to accept 0 instances.
     "self.durability.mode != 'quorum' || self.instances <= 1 || self.durability.acks < self.instances",
-    // Only about fields that no released version had.
+    // These rules concern only fields that no released version had.
     "!has(self.icuLocale) || (has(self.localeProvider) && self.localeProvider == 'icu')",
     "!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == 'builtin')",
     "!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))",
@@ -56,7 +57,7 @@ const FIXED: [&str; 7] = [
 /// Converts a schema for any scalar into the narrower int-or-string schema. Returns other schemas unchanged.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
-    // No list and no object meets these.
+    // No list or object can satisfy these contradictory limits, so they identify a scalar schema.
     let bounds = [("minItems", 1), ("maxItems", 0), ("minProperties", 1), ("maxProperties", 0)];
     let takes_scalars =
         schema["type"].is_null() && bounds.iter().all(|(bound, value)| schema[bound] == *value);

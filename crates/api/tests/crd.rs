@@ -1,4 +1,5 @@
-//! The checked-in definitions are the generated ones, small, and bounded everywhere (K23).
+//! Checks that the committed CRDs match the generated ones, are small, and limit the size of every field
+//! (K23).
 
 use serde_json::Value;
 
@@ -15,7 +16,7 @@ fn the_checked_in_files_are_the_generated_ones() {
     }
 }
 
-/// The chart's policy refuses these names already when somebody applies a manifest.
+/// The chart's admission policy uses its list to refuse these parameters as soon as a manifest is applied.
 #[test]
 fn the_charts_list_of_owned_parameters_is_the_one_in_the_code() {
     use api::parameters::{OWNED, OWNED_PREFIXES};

@@ -1,4 +1,4 @@
-//! Manifests, clusters and settings of released versions are read without a loss.
+//! Checks that manifests, clusters and settings of released versions are read without losing a field.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

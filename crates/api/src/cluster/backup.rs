@@ -1,4 +1,4 @@
-//! Where archive and backups go, and how a cluster is made from them.
+//! `spec.backup`: the repositories, schedules and retention of backups and of the WAL archive.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use super::RestoreDrill;
 use super::backup_store::{Azure, Gcs, S3, Store, Volume};
 use crate::{Size, names, size::cel_at_least};
 
-/// The write-ahead log is archived at all times, and the database is backed up.
+/// Continuous archiving of the write-ahead log, and backups of the database.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -17,17 +17,19 @@ use crate::{Size, names, size::cel_at_least};
         .message("backup.restoreDrill: needs a repository that this cluster makes backups in, without readOnly")
 )]
 pub struct Backup {
-    /// Where archive and backups go. Each repository gets the whole archive and backups of its own.
+    /// Where the WAL archive and the backups are stored. Each repository gets the whole archive and its own
+    /// backups.
     #[schemars(length(min = 1, max = 4))]
     pub repositories: Vec<Repository>,
 
-    /// When backups are made. The first one begins without any schedule. When left out, there is a full backup every Sunday and an
-    /// incremental one on every other day, each at a time between 00:00 and 04:00 UTC that is the cluster's own.
+    /// When backups are made. The first backup starts without waiting for a schedule. When left out, there is
+    /// a full backup on Sundays and an incremental one on all other days, at a time between 00:00 and 04:00
+    /// UTC that is derived from the cluster's UID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     pub schedules: Option<Vec<Schedule>>,
 
-    /// Restores everything into a temporary cluster again and again, and checks it there.
+    /// Periodically restores the backups into a temporary cluster and checks the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrill>,
 
@@ -35,7 +37,8 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<BackupSource>,
 
-    /// A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when left out.
+    /// A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when
+    /// left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_at_least("0")).message("backup.cloneFromSize: write a size such as 10Gi"))]
     pub clone_from_size: Option<Size>,
@@ -47,23 +50,24 @@ pub struct Backup {
 pub enum BackupSource {
     /// The leader.
     Leader,
-    /// A standby that streams. If there is none, or its backup fails, the leader.
+    /// A streaming standby. Falls back to the leader if there is no such standby or its backup fails.
     Standby,
 }
 
-/// Backups that repeat. One that was missed is made up for once, as soon as the cluster has a leader again.
+/// A recurring backup. After missed runs, one backup is made as soon as the cluster has a leader again.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
-    /// A name, for people.
+    /// A descriptive name.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or `@daily`.
+    /// Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or
+    /// `@daily`.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
-    /// How much is copied.
+    /// The type of backup.
     #[serde(rename = "type")]
     pub kind: BackupType,
 
@@ -73,7 +77,8 @@ pub struct Schedule {
     pub repository: Option<String>,
 }
 
-/// How much a backup copies. Each later one needs less space and relies on more earlier ones.
+/// How much a backup copies. Each type needs less space than the one before it, but depends on more earlier
+/// backups.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
 )]
@@ -88,7 +93,7 @@ pub enum BackupType {
 }
 
 impl Backup {
-    /// Whether anything is archived and backed up.
+    /// Whether the cluster writes to at least one repository.
     pub fn is_written(&self) -> bool {
         self.written().next().is_some()
     }
@@ -98,7 +103,7 @@ impl Backup {
         self.repositories.iter().filter(|repository| !repository.read_only)
     }
 
-    /// The written repository of this name, or the first one if no name is given.
+    /// The writable repository of this name, or the first writable one if no name is given.
     pub fn find_written(&self, name: Option<&str>) -> Option<&Repository> {
         self.written().find(|repository| name.is_none_or(|name| repository.name == name))
     }
@@ -126,7 +131,8 @@ impl Backup {
     /// The schedules of a cluster with this UID: those of the user, or the default ones.
     pub fn schedules(&self, cluster_uid: &str) -> Vec<Schedule> {
         self.schedules.clone().unwrap_or_else(|| {
-            // Clusters that share a store or nodes do not all begin at once.
+            // Derive the time from the UID, so that clusters that share a store or nodes do not all start at
+            // once.
             let minutes =
                 cluster_uid.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
             let minutes = minutes % 240;
@@ -143,7 +149,8 @@ impl Backup {
     }
 }
 
-/// A place for archive and backups. Several clusters may share it, because each has a directory of its own in it.
+/// A location for the WAL archive and backups. Several clusters can share it, because each uses its own
+/// directory.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -153,11 +160,11 @@ impl Backup {
         .message("backup.repositories: each repository needs exactly one of s3, azure, gcs and volume; write for example s3: {bucket: backups, endpoint: s3.eu-central-1.amazonaws.com, credentialsSecret: pg-s3}")
 )]
 pub struct Repository {
-    /// The name by which the rest of the spec refers to it.
+    /// The name by which the rest of the spec refers to this repository.
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub name: String,
 
-    /// A bucket of S3, or of a store that speaks its protocol.
+    /// A bucket in S3 or in an S3-compatible store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3>,
 
@@ -169,26 +176,30 @@ pub struct Repository {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<Gcs>,
 
-    /// A volume in this Kubernetes, for those without an object store. Its backups are lost with its disk.
+    /// A volume in this Kubernetes cluster, for installations without an object store. If its disk is lost,
+    /// so are the backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Volume>,
 
-    /// Secret whose key `passphrase` encrypts everything before it leaves the members. When left out, the operator makes the
-    /// Secret `<cluster>-backup-key` once. Keep a copy outside of this Kubernetes: without it, no backup can be read.
+    /// Secret whose key `passphrase` encrypts all data before it leaves the members. When left out, the
+    /// operator generates the Secret `<cluster>-backup-key` once. Keep a copy outside this Kubernetes
+    /// cluster: no backup can be read without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub encryption_secret: Option<String>,
 
-    /// Whether it is only restored from: nothing is archived, backed up or removed there. May be changed at any time.
+    /// Uses the repository only for restores: nothing is archived, backed up or removed there. Can be changed
+    /// at any time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub read_only: bool,
 
-    /// How long backups and the archive after them stay. When left out, it is `{full: 4, days: 30}`.
+    /// How long backups and their WAL are kept. Defaults to `{full: 4, days: 30}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
 }
 
-/// A backup stays while either rule keeps it. The last usable full one always stays, and so does what any other needs.
+/// A backup is kept as long as either rule applies to it. The last usable full backup is always kept, and so
+/// is every backup that a kept one depends on.
 #[derive(KubeSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -196,18 +207,18 @@ pub struct Repository {
         .message("backup.repositories.retention: write full, days or both, such as retention: {full: 4, days: 30}")
 )]
 pub struct Retention {
-    /// So many full backups stay, with all others since the first of them.
+    /// Number of full backups to keep, together with all backups made since the oldest of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10000))]
     pub full: Option<u32>,
-    /// Any moment of so many days can be restored.
+    /// Number of past days within which any point in time can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 36500))]
     pub days: Option<u32>,
 }
 
 impl Repository {
-    /// `None` for a kind of store that only a later version knows.
+    /// The store of this repository. `None` for a kind of store that only a later version knows.
     pub fn store(&self) -> Option<Store<'_>> {
         let (s3, azure, gcs) = (self.s3.as_ref(), self.azure.as_ref(), self.gcs.as_ref());
         s3.map(Store::S3)
@@ -216,7 +227,8 @@ impl Repository {
             .or(self.volume.as_ref().map(Store::Volume))
     }
 
-    /// This repository of the cluster `owner`, as another cluster in its namespace reads it.
+    /// Converts a repository of the cluster `owner` into the read-only form with which another cluster in the
+    /// same namespace restores from it.
     #[must_use]
     pub fn for_reader(&self, owner: &str) -> Self {
         let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };
@@ -243,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_schedules_there_is_a_backup_every_day_at_a_time_of_the_clusters_own() {
+    fn default_schedules_back_up_daily_at_a_time_derived_from_the_uid() {
         let backup = |schedules| Backup { schedules, ..Backup::default() };
         let uids: Vec<String> = (0..100).map(|n| format!("5f0c9a3e-8d2b-4b11-9d5e-0a3c7f1e{n:04}")).collect();
         let mut times = std::collections::BTreeSet::new();

@@ -10,7 +10,8 @@ use crate::backups::{FailedBackup, RunningBackup, StoredBackup};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid` to this.
+    /// This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid`
+    /// to this.
     #[schemars(length(max = 63))]
     pub cluster_uid: String,
     /// The repositories that the cluster writes to.
@@ -26,28 +27,28 @@ impl BackupStatus {
     }
 }
 
-/// Archive and backups in one repository.
+/// The state of the WAL archive and of the backups in one repository.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryStatus {
-    /// Its name in `spec.backup.repositories`.
+    /// Name of the repository in `spec.backup.repositories`.
     #[schemars(length(max = 63))]
     pub name: String,
-    /// WAL that the archive lacks since the last backup.
+    /// WAL that was written after the last backup and is missing from the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<ArchiveGap>,
     /// The last backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<LastBackup>,
-    /// Says why nothing is archived or backed up, and what to do.
+    /// Why archiving or backups fail, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
     /// The earliest time that can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_from: Option<Time>,
-    /// The latest time that can be restored, updated every five minutes. While no client writes, there is nothing to
-    /// restore after it.
+    /// The latest time that can be restored, updated every five minutes. It does not advance while no client
+    /// writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Time>,
     /// The last archived segment of the write-ahead log, updated with `restorableUntil`.
@@ -58,7 +59,7 @@ pub struct RepositoryStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     pub backups: Option<Vec<StoredBackup>>,
-    /// The backup that is being made.
+    /// The backup that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<RunningBackup>,
     /// Backups that PostgresBackups requested and that failed.
@@ -74,14 +75,14 @@ impl RepositoryStatus {
     pub const MOST_FAILED: usize = 32;
 }
 
-/// A backup.
+/// The most recent backup in a repository.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LastBackup {
-    /// Its name in the repository.
+    /// Name of the backup in the repository.
     #[schemars(length(max = 63))]
     pub name: String,
-    /// When it ended.
+    /// When the backup ended.
     pub finished_at: Time,
     /// Size of the database in bytes.
     pub size: i64,
@@ -90,23 +91,23 @@ pub struct LastBackup {
     pub engine_version: String,
 }
 
-/// WAL that an archive lacks. Nothing after it can be restored until the next backup is complete.
+/// WAL that is missing from an archive. No later point can be restored until the next backup is complete.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveGap {
     /// File name of the last segment that is missing.
     #[schemars(length(max = 24))]
     pub last_segment: String,
-    /// Why it is missing.
+    /// Why the segment is missing.
     pub cause: GapCause,
 }
 
 /// Why an archive lacks a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum GapCause {
-    /// The leader dropped it, because the WAL that waited for the archive took too much of the volume.
+    /// The leader dropped the segment, because unarchived WAL took up too much of the volume.
     Dropped,
-    /// The leader no longer had it when it began to archive.
+    /// The leader no longer had the segment when it started archiving.
     Unavailable,
     /// The archive has a different file of the same name.
     Differs,

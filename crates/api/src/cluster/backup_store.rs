@@ -8,16 +8,16 @@ use crate::{Size, names, size::cel_at_least};
 /// CEL for a host name with an optional port.
 const IS_HOST: &str = r"self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')";
 
-/// The one store that a repository names.
+/// The store that a repository is in.
 #[derive(Clone, Copy, Debug)]
 pub enum Store<'a> {
-    /// S3, or a store that speaks its protocol.
+    /// S3 or an S3-compatible store.
     S3(&'a S3),
     /// Azure Blob Storage.
     Azure(&'a Azure),
     /// Google Cloud Storage.
     Gcs(&'a Gcs),
-    /// A volume with a pod of its own.
+    /// A volume that a dedicated pod serves.
     Volume(&'a Volume),
 }
 
@@ -61,18 +61,19 @@ impl<'a> Store<'a> {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreAccess {
-    /// Directory within the bucket or container. By default its top.
+    /// Directory within the bucket or container. Defaults to the root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512), regex(pattern = r"^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$"))]
     pub prefix: Option<String>,
 
     /// Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-    /// `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for GCS.
+    /// `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
+    /// GCS.
     #[schemars(length(min = 1, max = 253))]
     pub credentials_secret: String,
 
-    /// Secret whose key `ca.crt` has the certificate of the authority that the store's one is from. Without it, public
-    /// authorities are trusted.
+    /// Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
+    /// When left out, public authorities are trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub ca_secret: Option<String>,
@@ -86,7 +87,8 @@ pub struct S3 {
     #[schemars(length(min = 1, max = 255), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
     pub bucket: String,
 
-    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection is encrypted.
+    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection
+    /// is encrypted.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
         .message("backup.repositories.s3.endpoint: write the host without https://, such as s3.eu-central-1.amazonaws.com"))]
@@ -101,7 +103,8 @@ pub struct S3 {
     #[serde(flatten)]
     pub access: StoreAccess,
 
-    /// Whether the bucket is named in the path of each request instead of in its host. Most stores other than AWS need this.
+    /// Puts the bucket name into the path of each request instead of the host name. Most stores other than
+    /// AWS need this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
 }
@@ -118,7 +121,7 @@ pub struct Azure {
     #[schemars(length(min = 3, max = 63), regex(pattern = r"^[a-z0-9][a-z0-9-]*$"))]
     pub container: String,
 
-    /// Host of the store without the account. Only national clouds and emulators need another one.
+    /// Host of the store, without the account. Change it only for national clouds and emulators.
     #[serde(default = "default_azure_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
@@ -129,7 +132,7 @@ pub struct Azure {
     #[serde(flatten)]
     pub access: StoreAccess,
 
-    /// Whether the account is named in the path of each request instead of in its host, as emulators need it.
+    /// Puts the account name into the path of each request instead of the host name. Emulators need this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub path_style: bool,
 }
@@ -142,7 +145,7 @@ pub struct Gcs {
     #[schemars(length(min = 3, max = 222), regex(pattern = r"^[a-z0-9][a-z0-9._-]*$"))]
     pub bucket: String,
 
-    /// Host of the store. Only private endpoints and emulators need another one.
+    /// Host of the store. Change it only for private endpoints and emulators.
     #[serde(default = "default_gcs_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
@@ -154,7 +157,7 @@ pub struct Gcs {
     pub access: StoreAccess,
 }
 
-/// A volume in this Kubernetes. Its backups are lost with its disk or with the namespace.
+/// A volume in this Kubernetes cluster. Its backups are lost if its disk fails or the namespace is deleted.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -168,12 +171,12 @@ pub struct Volume {
         .message("backup.repositories.volume.size: write a size of 256Mi or more, such as 50Gi"))]
     pub size: Option<Size>,
 
-    /// Storage class with which the volume is created. Choose one on other disks than the members'.
+    /// Storage class of the volume. Choose a class that does not use the same disks as the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class: Option<String>,
 
-    /// In place of `size`: another PostgresCluster in this namespace, whose volume is read. Needs `readOnly`.
+    /// Reads the volume of another PostgresCluster in this namespace. Excludes `size` and needs `readOnly`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
@@ -212,6 +215,6 @@ pub mod keys {
     pub const GCS_KEY: &str = "key.json";
     /// In `caSecret`: the certificate of the authority.
     pub const AUTHORITY: &str = "ca.crt";
-    /// In `encryptionSecret`.
+    /// In `encryptionSecret`: the passphrase that encrypts the repository.
     pub const PASSPHRASE: &str = "passphrase";
 }

@@ -1,4 +1,4 @@
-//! How the first primary is made.
+//! `spec.bootstrap`: how the first primary is created.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -6,21 +6,21 @@ use serde::{Deserialize, Serialize};
 use super::Restore;
 use crate::Size;
 
-/// How the first primary is made. May be corrected until there is data.
+/// How the first primary is created. Can be changed until the cluster has data.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Bootstrap {
-    /// An empty database.
+    /// Creates an empty database.
     #[serde(default)]
     pub init: Init,
 
-    /// Restores the data of another cluster from its backups. Takes precedence over `init`, which then only names the
-    /// role and the database of the Secret `<cluster>-app`.
+    /// Restores the data of another cluster from its backups. Takes precedence over `init`, which then only
+    /// names the role and the database of the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 }
 
-/// An empty database.
+/// Options for creating an empty database.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -30,7 +30,7 @@ pub struct Bootstrap {
         .message("bootstrap.init.builtinLocale: needs localeProvider: builtin")
 )]
 pub struct Init {
-    /// Name of the application's database. `postgres`, which most tools use by default, is possible too.
+    /// Name of the application's database. It may be `postgres`, which most tools use by default.
     #[serde(default = "default_name")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     #[x_kube(validation = Rule::new("!(self in ['template0', 'template1'])")
@@ -54,19 +54,19 @@ pub struct Init {
     #[schemars(length(min = 1, max = 64), regex(pattern = r"^[A-Za-z0-9_.@-]+$"))]
     pub locale: String,
 
-    /// The provider of collations: the image's C library (`libc`, the default), ICU (`icu`), or PostgreSQL itself
-    /// (`builtin`, from version 17).
+    /// The provider of collations: the image's C library (`libc`, the default), ICU (`icu`), or PostgreSQL
+    /// itself (`builtin`, from version 17).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale_provider: Option<LocaleProvider>,
 
-    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15;
-    /// later ones follow `locale` by default.
+    /// Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Required with
+    /// version 15; later versions default to `locale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_@=;-]+$"))]
     pub icu_locale: Option<String>,
 
-    /// Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By
-    /// default that of `locale`.
+    /// Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18,
+    /// `PG_UNICODE_FAST`. Defaults to `locale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = r"^[A-Za-z0-9_.-]+$"))]
     pub builtin_locale: Option<String>,
@@ -75,15 +75,17 @@ pub struct Init {
     #[serde(default = "default_checksums")]
     pub data_checksums: bool,
 
-    /// Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has
-    /// copied the last file and its standbys have fetched it. Large files slow that down; small ones are more numerous.
+    /// Size of WAL segments: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new
+    /// primary has copied the last segment and its standbys have fetched it. Larger segments prolong that
+    /// wait; smaller ones mean more files.
     #[serde(default = "default_wal_segment")]
     #[x_kube(validation = Rule::new("self in ['1Mi', '2Mi', '4Mi', '8Mi', '16Mi', '32Mi']")
         .message("bootstrap.init.walSegmentSize: a power of two from 1Mi to 32Mi; write for example 16Mi"))]
     pub wal_segment_size: Size,
 
-    /// SQL files that run once, in this order, as superuser in the application's database, before clients can connect.
-    /// If a statement fails, the cluster is not created; correct the file, and the bootstrap starts again.
+    /// SQL files that run once, in this order, as superuser in the application's database, before clients can
+    /// connect. If a statement fails, the cluster is not created; correct the file, and the bootstrap starts
+    /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub sql: Vec<SqlFile>,
@@ -114,7 +116,7 @@ pub struct ObjectKey {
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 
-    /// The key.
+    /// Key within the object.
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
 }
@@ -164,7 +166,7 @@ fn default_checksums() -> bool {
     true
 }
 
-/// Smaller than PostgreSQL's 16 MiB, and never above 32 MiB: `docs/decisions/0023-small-segments.md`.
+/// Smaller than PostgreSQL's 16 MiB to shorten failovers; see `docs/decisions/0023-small-segments.md`.
 fn default_wal_segment() -> Size {
     Size::from_mebibytes(4)
 }

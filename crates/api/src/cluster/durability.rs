@@ -1,4 +1,4 @@
-//! What an acknowledged write means, and when a leader is replaced.
+//! `spec.durability` and `spec.failover`: when a write is acknowledged, and when a leader is replaced.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::{
     size::cel_at_least,
 };
 
-/// What an acknowledged write means.
+/// How many copies of a write must exist before it is acknowledged.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that was known
-    /// to be written, plus any writes that an isolated primary acknowledged after that.
+    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that
+    /// was known to be written, plus any writes that an isolated primary acknowledged after that.
     #[serde(default)]
     pub mode: DurabilityMode,
 
@@ -25,7 +25,7 @@ pub struct Durability {
     #[schemars(range(min = 1, max = 15))]
     pub acks: i32,
 
-    /// What happens to writes while too few standbys are there.
+    /// What happens to writes while fewer than `acks` standbys are available.
     #[serde(default)]
     pub when_short: WhenShort,
 
@@ -70,14 +70,15 @@ pub enum DurabilityMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {
-    /// The primary continues with the remaining standbys. Missing ones cannot be elected until they are back.
+    /// The primary continues with the remaining standbys. A missing standby cannot be elected until it is
+    /// back.
     #[default]
     Continue,
-    /// Writes wait.
+    /// Writes wait until enough standbys are back.
     Block,
 }
 
-/// When a leader is replaced, and by whom.
+/// When a leader is replaced, and which standby is preferred.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -88,13 +89,13 @@ pub enum WhenShort {
         .message("failover.shrinkAfter: must be longer than failover.detection, else the primary gives up standbys before an election could end")
 )]
 pub struct Failover {
-    /// How long the leader must be silent before the others elect another one.
+    /// How long the leader must be silent before the standbys elect a new one.
     #[serde(default = "default_detection")]
     #[x_kube(validation = Rule::new(cel_between("500ms", "60s"))
         .message("failover.detection: write a duration from 500ms to 60s, such as 2s"))]
     pub detection: Duration,
 
-    /// How long a leader may go on without hearing from any other member.
+    /// How long a leader may keep serving without hearing from any other member.
     #[serde(default = "default_fence")]
     #[x_kube(validation = Rule::new(cel_between("1s", "60s"))
         .message("failover.fence: write a duration from 1s to 60s, such as 3s"))]
@@ -106,15 +107,16 @@ pub struct Failover {
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]
     pub shrink_after: Duration,
 
-    /// How long a member's pod may find no node before its volume is given up and it is cloned on another node; never
-    /// when left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for
-    /// this. Nothing is given up while the member's copy may be needed.
+    /// How long a member's pod may be unschedulable before its volume is given up and the member is cloned on
+    /// another node. When left out, that never happens. A member whose Node is gone or tainted
+    /// `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up while
+    /// its data may be needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_between("1m", "720h"))
         .message("failover.replaceAfter: write a duration from 1m to 720h, such as 30m; leave it out for never"))]
     pub replace_after: Option<Duration>,
 
-    /// Preference among equally good standbys, by pod name; the higher wins, 0 when not named.
+    /// Preference among equally good standbys, by pod name. The highest number wins; unlisted pods have 0.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "priorities")]
     pub priorities: BTreeMap<String, i32>,

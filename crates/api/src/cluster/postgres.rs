@@ -1,4 +1,4 @@
-//! Settings of PostgreSQL that belong to users.
+//! `spec.postgres`: the settings of PostgreSQL that users control.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Scalar, parameters};
 
-/// What the agent accepts ([`parameters::hba`]), as far as a pattern can say it. A control character other
-/// than a tab could smuggle in another line, a backslash at the end joins the next one, `@name` reads another file, and
-/// the Unix socket is the agent's alone.
+/// A CEL approximation of the agent's check of `pg_hba.conf` lines ([`parameters::hba`]). It refuses:
+///
+/// - control characters other than tab, which could inject another line
+/// - a trailing backslash, which joins the next line
+/// - `@name`, which reads another file
+/// - `local` lines, because the Unix socket is reserved for the agent
 const HBA: &str = r#"self.all(line, line.matches('^(host|hostssl|hostnossl|hostgssenc|hostnogssenc)[ \\t][^\\x00-\\x08\\x0a-\\x1f]*$') && !line.matches('\\\\[ \\t]*$') && !line.matches('[ \\t,]"*@'))"#;
 
 /// Settings of PostgreSQL.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Postgres {
-    /// Parameters of `postgresql.conf`. Those that replication and failover rest on belong to the operator.
+    /// Parameters of `postgresql.conf`. Those that replication and failover depend on are reserved for the
+    /// operator.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = parameters::MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,
@@ -26,10 +30,10 @@ pub struct Postgres {
     #[schemars(length(max = 32), inner(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_.$/-]+$")))]
     pub shared_preload_libraries: Vec<String>,
 
-    /// Lines of `pg_hba.conf`. They come after those that the operator needs and before the default, which lets
-    /// everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the
-    /// Unix socket is the agent's, and none that reads another file (`@file`). An option can take its value from a
-    /// Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+    /// Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
+    /// password logins over TLS from anywhere. The first matching line applies. `local` lines are refused,
+    /// because the Unix socket is reserved for the agent, and so are references to other files (`@file`). An
+    /// option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 512)))]
     #[x_kube(validation = Rule::new(HBA).message("postgres.hba: each item is one line that begins with host, hostssl, hostnossl, hostgssenc or hostnogssenc, ends without a backslash and reads no @file, such as hostssl all all 10.0.0.0/8 scram-sha-256"))]
@@ -39,7 +43,7 @@ pub struct Postgres {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<HbaSecret>,
 
-    /// From where the superuser logs in.
+    /// Where the superuser may log in from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superuser_login: Option<SuperuserLogin>,
 }
@@ -53,9 +57,9 @@ pub struct HbaSecret {
     pub name: String,
 }
 
-/// From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too.
-/// When left out, new clusters have `local`; one that was made before this field existed keeps `network`, and the
-/// condition `SuperuserOverNetwork` says so.
+/// Where the superuser `postgres` may log in from: `local`, only a member's own pod, or `network`, anywhere.
+/// When left out, new clusters use `local`. Clusters that were created before this field existed keep
+/// `network` and report that in the condition `SuperuserOverNetwork`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SuperuserLogin {

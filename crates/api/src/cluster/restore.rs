@@ -1,46 +1,48 @@
-//! From what, and up to where, a cluster is restored.
+//! `spec.bootstrap.restore`: the backups that a new cluster is restored from, and the recovery target.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// The data of a cluster that was backed up, in place of an empty database.
+/// Starts the cluster from the backups of another cluster instead of an empty database.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// A PostgresCluster in this namespace whose backups are restored. Its spec says where they are.
+    /// A PostgresCluster in this namespace whose backups are restored. The repositories are taken from its
+    /// spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 
-    /// Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With `cluster`, it
-    /// is one of that cluster's repositories, by default the first.
+    /// Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With
+    /// `cluster`, it is one of that cluster's repositories, by default the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// The cluster to restore: `status.backup.clusterUid` there, and the name of its directory in the repository. May be left
-    /// out if the repository has only one.
+    /// The `status.backup.clusterUid` of the cluster to restore, which is also the name of its directory in
+    /// the repository. Optional if the repository holds only one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[A-Za-z0-9-]+$"))]
     pub cluster_uid: Option<String>,
 
-    /// The backup to begin with, such as `20261224-150150F`. By default the last one before the target.
+    /// The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?$"))]
     pub backup: Option<String>,
 
-    /// Where the restored database ends. By default at the end of what was archived.
+    /// Where recovery stops. Defaults to the end of the WAL archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<RestoreTarget>,
 
-    /// SQL that must hold before anybody can connect, such as `select count(*) > 0 from orders`. Each statement runs in the
-    /// application's database as its owner, in a read-only transaction, and must return one row whose first column is true.
+    /// Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
+    /// runs in the application's database as its owner, in a read-only transaction, and must return one row
+    /// whose first column is true.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub checks: Vec<String>,
 
-    /// Let clients in without checking checksums, tables and indexes: to save time, or to rescue a damaged database.
+    /// Skips the verification of checksums, tables and indexes, to save time or to rescue a damaged database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_verification: bool,
 }
@@ -62,7 +64,8 @@ pub struct RestoreTarget {
     #[schemars(length(max = 17), regex(pattern = r"^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$"))]
     pub lsn: Option<String>,
 
-    /// The last transaction that is kept, as `pg_current_xact_id()` numbers it. Those that committed before it are kept, too.
+    /// The last transaction that is kept, as returned by `pg_current_xact_id()`. Transactions that committed
+    /// before it are kept, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = r"^[0-9]+$"))]
     pub xid: Option<String>,
@@ -72,16 +75,16 @@ pub struct RestoreTarget {
     #[schemars(length(min = 1, max = 63))]
     pub name: Option<String>,
 
-    /// End as soon as the backup is consistent.
+    /// Stops as soon as the backup is consistent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub immediate: bool,
 
-    /// End just before the target, without the transaction at `time`, `lsn` or `xid` itself.
+    /// Stops just before the target, without the transaction at `time`, `lsn` or `xid` itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
 
-    /// The timeline to follow. By default the one on which the cluster has gone on. An earlier one leads to what a failover or a
-    /// restore has left behind.
+    /// The timeline to follow. Defaults to the timeline on which the cluster continued. Choose an earlier one
+    /// to recover transactions that a failover or a restore abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub timeline: Option<u32>,

@@ -6,11 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// Restores the repository's newest state into a temporary cluster and checks it there. This cluster is not touched.
+/// Restores the repository's newest state into a temporary cluster and checks it there. This cluster is not
+/// touched.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
-    /// Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
+    /// Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or
+    /// `@weekly`.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
@@ -19,8 +21,8 @@ pub struct RestoreDrill {
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// SQL that must hold in the restored database, such as `select count(*) > 0 from orders`.
-    /// `bootstrap.restore.checks` says how it is run.
+    /// Queries that must return true in the restored database, such as `select count(*) > 0 from orders`.
+    /// They run like `bootstrap.restore.checks`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub sql: Vec<String>,
@@ -30,7 +32,7 @@ pub struct RestoreDrill {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrillStatus {
-    /// The drill that runs.
+    /// The drill that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<RunningDrill>,
     /// The last drill that has ended.
@@ -38,11 +40,11 @@ pub struct RestoreDrillStatus {
     pub last: Option<LastDrill>,
 }
 
-/// A drill that runs.
+/// A drill that is in progress.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunningDrill {
-    /// When it began.
+    /// When the drill started.
     pub started_at: Time,
     /// Why the drill is blocked. If it stays blocked, it fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,16 +66,16 @@ pub struct Obstacle {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LastDrill {
-    /// When it began.
+    /// When the drill started.
     pub started_at: Time,
-    /// How long it took.
+    /// How long the drill took.
     pub duration: Duration,
-    /// Whether everything was restored and every check held.
+    /// Whether the restore and all checks succeeded.
     pub passed: bool,
     /// Commit time of the last restored transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_until: Option<Time>,
-    /// Why it has failed.
+    /// Why the drill failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub error: Option<String>,

@@ -12,12 +12,12 @@ use crate::{Scalar, schema};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// What the scheduler sets aside.
+    /// Resources that the scheduler reserves for the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::quantities")]
     pub requests: BTreeMap<String, Scalar>,
 
-    /// What the kernel enforces. A memory limit kills the whole member when it is passed.
+    /// Limits that the kernel enforces. Exceeding the memory limit kills the whole member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::quantities")]
     pub limits: BTreeMap<String, Scalar>,
@@ -37,7 +37,7 @@ pub struct Scheduling {
     #[schemars(schema_with = "schema::embedded::<Vec<Toleration>>")]
     pub tolerations: Vec<Toleration>,
 
-    /// Attraction to and repulsion from nodes and pods.
+    /// Node affinity, pod affinity and pod anti-affinity of the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::embedded::<Affinity>")]
     pub affinity: Option<Affinity>,
@@ -53,11 +53,12 @@ pub struct Scheduling {
     pub priority_class_name: Option<String>,
 }
 
-/// User and group of a member's processes. Everything else that pod security `restricted` asks for is always set.
+/// User and group of a member's processes. All other settings that the Pod Security Standard `restricted`
+/// requires are always applied.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SecurityContext {
-    /// User of the processes; any number but 0, it needs no entry in the image.
+    /// UID of the processes. Any number but 0 works, even without an entry in the image's `/etc/passwd`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 4_294_967_294_i64))]
     pub run_as_user: Option<i64>,
@@ -73,8 +74,8 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The UID of `postgres` on the Red Hat family. Debian has no user with it, so a host's process list does not attribute
-/// a member's processes to an unrelated user.
+/// The UID of `postgres` on the Red Hat family. Debian has no user with it, so a host's process list does not
+/// attribute a member's processes to an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 
 impl Default for SecurityContext {

@@ -1,4 +1,4 @@
-//! The two Services that clients know.
+//! `spec.services`: the two Services that clients connect to.
 
 use std::collections::BTreeMap;
 
@@ -16,26 +16,27 @@ use crate::{Size, names, schema, size::cel_at_least};
         .message("services: write.name and read.name must differ")
 )]
 pub struct Services {
-    /// The Service that leads to the primary.
+    /// The Service that routes to the primary.
     #[serde(default)]
     pub write: WriteService,
 
-    /// The Service that leads to the standbys.
+    /// The Service that routes to the standbys.
     #[serde(default)]
     pub read: ReadService,
 
-    /// Whether both Services get an IPv4 and an IPv6 address, as in any Service. By default they get one address.
+    /// Whether both Services get an IPv4 and an IPv6 address, as in any Service. By default they get one
+    /// address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
 }
 
 impl Services {
-    /// The name of the Service that leads to the leader.
+    /// The name of the Service that routes to the primary.
     pub fn write_name(&self, cluster: &str) -> String {
         self.write.name.clone().unwrap_or_else(|| names::write_service(cluster))
     }
 
-    /// The name of the Service that leads to the standbys.
+    /// The name of the Service that routes to the standbys.
     pub fn read_name(&self, cluster: &str) -> String {
         self.read.name.clone().unwrap_or_else(|| names::read_service(cluster))
     }
@@ -53,7 +54,7 @@ pub enum IpFamilyPolicy {
 }
 
 impl IpFamilyPolicy {
-    /// Kubernetes' word for it.
+    /// The value of `spec.ipFamilyPolicy` in a Service.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::SingleStack => "SingleStack",
@@ -63,7 +64,7 @@ impl IpFamilyPolicy {
     }
 }
 
-/// The Service that leads to the primary.
+/// The Service that routes to the primary.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WriteService {
@@ -84,7 +85,7 @@ pub struct WriteService {
     pub annotations: BTreeMap<String, String>,
 }
 
-/// The Service that leads to the standbys.
+/// The Service that routes to the standbys.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReadService {
@@ -95,12 +96,12 @@ pub struct ReadService {
         .message("services.read.name: write a DNS label that begins with a letter, such as pgread"))]
     pub name: Option<String>,
 
-    /// How far behind the primary a standby may be to be listed.
+    /// How far a standby may lag behind the primary and still get connections from this Service.
     #[serde(default = "default_max_lag")]
     #[x_kube(validation = Rule::new(cel_at_least("0")).message("services.read.maxLag: write a size such as 16Mi"))]
     pub max_lag: Size,
 
-    /// Whether the primary is listed too.
+    /// Whether this Service routes to the primary too.
     #[serde(default)]
     pub include_master: bool,
 
@@ -126,7 +127,7 @@ impl Default for ReadService {
     }
 }
 
-/// One segment of WAL.
+/// One WAL segment of PostgreSQL's default size.
 fn default_max_lag() -> Size {
     Size::from_mebibytes(16)
 }
@@ -144,7 +145,7 @@ pub enum ServiceType {
 }
 
 impl ServiceType {
-    /// Kubernetes' word for it.
+    /// The value of `spec.type` in a Service.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ClusterIP => "ClusterIP",

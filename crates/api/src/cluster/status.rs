@@ -1,7 +1,8 @@
 //! The status of a `PostgresCluster`.
 //!
-//! Two writers share it (K19): the leading agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup`
-//! and `lastFailover`, the operator everything else. Neither applies a field of the other.
+//! Two writers share the status. The leader's agent owns `master`, `epoch`, `timeline`, `members`,
+//! `databases`, `backup` and `lastFailover`, and the operator owns everything else. Neither applies a field
+//! of the other (K19).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
@@ -51,13 +52,14 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 512))]
     pub selector: Option<String>,
 
-    /// The members as the leader sees them, at its last change of role or of membership. Written by the leading agent.
+    /// The members as the leader sees them, at its last change of role or of membership. Written by the
+    /// leading agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub members: Vec<MemberStatus>,
 
-    /// The sets of standbys that commits and elections count, as in the record.
+    /// The sets of standbys that count for commits and elections, copied from the record on the Lease.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub electorates: Vec<ElectorateStatus>,
@@ -76,7 +78,7 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
 
-    /// The state of restore drills. Written by the operator, apart from the rest.
+    /// The state of restore drills. The operator writes it separately from its other fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrillStatus>,
 
@@ -84,17 +86,17 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<LastFailover>,
 
-    /// The last promotion that a human forced, and what it gave up. Never cleared.
+    /// The last promotion that a user forced, and the data that was lost by it. Never cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_data_loss: Option<LastDataLoss>,
 
-    /// PostgreSQL's identifier of the database, decimal.
+    /// PostgreSQL's system identifier, as a decimal number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20))]
     pub system_identifier: Option<String>,
 
-    /// Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members
-    /// may write the status.
+    /// The defaults that the operator chose for fields that were left out. Informational only: the operator
+    /// does not rely on it, because members can write the status (K24).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<Pinned>,
 
@@ -111,11 +113,11 @@ pub struct PostgresClusterStatus {
 pub struct Pinned {
     /// Major version of PostgreSQL.
     pub version: i32,
-    /// The operator's image of PostgreSQL that is in force without `spec.image`.
+    /// The operator's default image of PostgreSQL, which is used if `spec.image` is left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub image: Option<String>,
-    /// Image of the agent. It changes only together with another reason to replace the members (K12).
+    /// Image of the agent. It is updated only when the members' pods are replaced for another reason (K12).
     #[schemars(length(max = 512))]
     pub agent_image: String,
 }
@@ -123,19 +125,19 @@ pub struct Pinned {
 /// The state in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Phase {
-    /// The first primary is being made.
+    /// The first primary is being created.
     Initialising,
-    /// All members are there.
+    /// All members are healthy.
     Healthy,
     /// Writes succeed, but a member is missing.
     Degraded,
     /// The leader is lost and another one is being elected.
     FailingOver,
-    /// The leader is being replaced as planned.
+    /// A planned change of leader is in progress.
     SwitchingOver,
     /// Members are being replaced or restarted for a change.
     Updating,
-    /// There is no leader and no election can make one.
+    /// There is no leader, and no election can succeed.
     NoMaster,
     /// No member runs.
     Stopped,
@@ -145,9 +147,9 @@ pub enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// Accepts writes.
+    /// The member is the primary and accepts writes.
     Master,
-    /// Is a standby.
+    /// The member is a standby.
     Replica,
 }
 
@@ -171,40 +173,42 @@ pub struct MemberStatus {
     /// Whether the member receives WAL from the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streaming: Option<bool>,
-    /// The member acknowledges nothing of an epoch below this one.
+    /// The member has promised to acknowledge no WAL of an epoch below this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_below: Option<i64>,
     /// Version of PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub version: Option<String>,
-    /// Whether parameters wait for a restart of PostgreSQL.
+    /// Whether changed parameters need a restart of PostgreSQL to take effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
-    /// The generation of the cluster whose parameters the member's PostgreSQL has, or has refused.
+    /// The generation of the PostgresCluster whose parameters the member has applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in force.
+    /// The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,
-    /// Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced,
-    /// the operator waits until each member reports the digest of the published ones.
+    /// Digest of the certificates and trusted authorities that the member uses. While an authority is being
+    /// replaced, the operator waits until each member reports the digest of the published ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub certificates: Option<String>,
-    /// Says why the member does not work as it should, and what it waits for or needs.
+    /// Why the member is unhealthy, and what it is waiting for or needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
-    /// Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such a member.
+    /// Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such
+    /// a member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader reports it.
+    /// Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader
+    /// reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub passwords_differ: Option<String>,
-    /// Diverged WAL that is kept aside on the member's volume until its directory is deleted.
+    /// Diverged WAL that the member has set aside on its volume. It stays until its directory is deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub diverged_wal: Vec<KeptWal>,
@@ -222,14 +226,14 @@ pub struct MemberStatus {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeptWal {
-    /// Where it is in the member's pod.
+    /// Path of the directory in the member's pod.
     #[schemars(length(max = 512))]
     pub path: String,
-    /// Bytes that it takes.
+    /// Size of the directory in bytes.
     pub bytes: i64,
 }
 
-/// A set of standbys that commits and elections count.
+/// A set of standbys that count for commits and elections.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ElectorateStatus {
@@ -244,14 +248,14 @@ pub struct ElectorateStatus {
     pub leader: Option<String>,
 }
 
-/// A promotion that a human forced, although acknowledged commits could be lost by it.
+/// A promotion that a user forced at the risk of losing acknowledged commits.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LastDataLoss {
     /// The member that was promoted.
     #[schemars(length(max = 63))]
     pub member: String,
-    /// The leader before it.
+    /// The previous leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub former: Option<String>,
@@ -262,7 +266,7 @@ pub struct LastDataLoss {
     /// The end of the WAL that was kept, such as `16/B374D848`.
     #[schemars(length(max = 17))]
     pub lsn: String,
-    /// How many bytes other known copies had beyond that. At least so much was lost.
+    /// How many bytes of WAL other members were known to have beyond `lsn`. At least this much was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_bytes: Option<i64>,
 }
@@ -298,8 +302,8 @@ pub struct LastFailover {
     /// Time from the first sign of a failure until the new primary accepted writes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<i64>,
-    /// Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and after a
-    /// forced promotion.
+    /// Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and
+    /// after a forced promotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<i64>,
 }

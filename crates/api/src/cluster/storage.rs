@@ -1,4 +1,4 @@
-//! Volumes.
+//! `spec.storage`: the members' volumes.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The certificate that PostgreSQL shows to clients.
+//! `spec.tls`: the certificate that PostgreSQL presents to clients.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without a restart.
+    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without
+    /// a restart.
     pub secret: SecretReference,
 
-    /// Secret whose `ca.crt` has the root certificate, if `secret` lacks it, as with public authorities.
+    /// Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, as is usual with
+    /// public authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretReference>,
 }
@@ -27,6 +29,6 @@ pub struct SecretReference {
 pub mod keys {
     /// The root certificates with which standbys verify their leader.
     pub const ROOTS: &str = "roots.crt";
-    /// The host name that they expect in the certificate.
+    /// The host name that standbys expect in the leader's certificate.
     pub const SERVER_NAME: &str = "server-name";
 }

@@ -1,9 +1,9 @@
-//! The interface between the operator and the leading agent for roles and databases: `databases.json` in the Secret
-//! `<cluster>-databases`, and the agent's report on each of them in the status of the PostgresCluster.
+//! The interface between the operator and the leader's agent for roles and databases: `databases.json` in the
+//! Secret `<cluster>-databases`, and the agent's report on each of them in the status of the PostgresCluster.
 //!
-//! The ConfigMap with the members' settings has a digest of the Secret's text, so that agents read the Secret only if
-//! there is one and it has changed. Its content describes a wanted state, as in [`crate::settings`], so reading it
-//! again changes nothing. It has verifiers instead of passwords.
+//! The ConfigMap with the members' settings has a digest of the Secret's text, so that agents read the Secret
+//! only if it exists and has changed. Like [`crate::settings`], the file describes a desired state, so
+//! applying it again changes nothing. It contains SCRAM verifiers instead of passwords.
 
 use std::fmt;
 
@@ -15,21 +15,21 @@ use super::{Extension, Grant};
 /// The version of the format that this code writes. A reader refuses a higher one.
 pub const FORMAT: u32 = 1;
 
-/// All roles and databases of one cluster that have a resource.
+/// All roles and databases of one cluster that custom resources manage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WantedObjects {
     /// The version of this format, [`FORMAT`].
     pub format: u32,
-    /// Roles.
+    /// One entry for each PostgresRole.
     #[serde(default)]
     pub roles: Vec<WantedRole>,
-    /// Databases.
+    /// One entry for each PostgresDatabase.
     #[serde(default)]
     pub databases: Vec<WantedDatabase>,
 }
 
-/// Identifies the resource of an object, and the version of its request.
+/// Identifies the custom resource behind a role or database, and the version of its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mark {
@@ -37,8 +37,8 @@ pub struct Mark {
     pub uid: String,
     /// Digest of the request, which [`Applied`] repeats.
     pub digest: String,
-    /// Whether the resource is in the cluster's own namespace. It may then take over existing objects, and request
-    /// extensions that only a superuser can create.
+    /// Whether the resource is in the cluster's own namespace. It may then take over existing objects, and
+    /// request extensions that only a superuser can create.
     #[serde(default)]
     pub adopt: bool,
     /// Whether to drop the object, because the resource is being deleted.
@@ -46,20 +46,20 @@ pub struct Mark {
     pub drop: bool,
 }
 
-/// A role.
+/// The desired state of a role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WantedRole {
-    /// The resource.
+    /// The PostgresRole that requests this role.
     pub mark: Mark,
     /// Name in PostgreSQL.
     pub name: String,
-    /// Whether it may log in.
+    /// Whether the role may log in.
     pub login: bool,
-    /// Its password.
+    /// The role's password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<WantedPassword>,
-    /// Roles whose rights it has.
+    /// Roles whose privileges this role inherits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member_of: Vec<String>,
 }
@@ -70,7 +70,7 @@ pub struct WantedRole {
 pub struct WantedPassword {
     /// A SCRAM-SHA-256 verifier, as PostgreSQL stores it.
     pub verifier: String,
-    /// Whether the operator generated it. An existing role then keeps the password that it has.
+    /// Whether the operator generated the password. If so, an existing role keeps the password that it has.
     #[serde(default)]
     pub generated: bool,
 }
@@ -81,23 +81,23 @@ impl fmt::Debug for WantedPassword {
     }
 }
 
-/// A database.
+/// The desired state of a database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WantedDatabase {
-    /// The resource.
+    /// The PostgresDatabase that requests this database.
     pub mark: Mark,
     /// Name in PostgreSQL.
     pub name: String,
-    /// The role that owns it.
+    /// The role that owns the database.
     pub owner: String,
-    /// UID of the resource that must have made the owner.
+    /// If set, the owner must have been created by the PostgresRole with this UID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_uid: Option<String>,
-    /// Extensions in it.
+    /// Extensions to create in the database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extensions: Vec<Extension>,
-    /// What other roles may do in it.
+    /// Privileges of other roles in the database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
 }
@@ -116,7 +116,7 @@ pub struct Applied {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub error: Option<String>,
-    /// The role keeps a password that is not known to be the Secret's.
+    /// Whether the role keeps a password that may differ from the one in its Secret.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub other_password: bool,
 }
