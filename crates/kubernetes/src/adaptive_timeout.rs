@@ -1,9 +1,10 @@
-//! A timeout that follows the API server: twice the time that the last answer took, within limits.
+//! A timeout that adapts to the API server: twice the duration of the last call, within limits.
 //!
-//! A call without an answer is abandoned after a while, because its connection may be dead. With a fixed timeout, no
-//! answer of a slightly slower API server would ever arrive in time, and no member could learn that it has won the
-//! record. So each timeout doubles the next one, up to a limit. Tested below, and by a postmaster that is killed while
-//! the API server answers two seconds late (`bench failover --faults api-slow --then postmaster`).
+//! A call without an answer must be abandoned eventually, because its connection may be dead. But if the
+//! timeout were fixed and the API server slightly slower than it, every call would fail, and no member could
+//! learn that it has won an election. So each call that times out doubles the next timeout, up to a limit.
+//! `bench failover --faults api-slow --then postmaster` tests this: it kills a postmaster while the API
+//! server answers two seconds late.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,20 +13,20 @@ use std::time::Duration;
 /// The current timeout. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct AdaptiveTimeout {
-    least: Duration,
-    most: Duration,
+    min: Duration,
+    max: Duration,
     millis: Arc<AtomicU64>,
 }
 
 impl AdaptiveTimeout {
-    /// Starts at `least` and stays between `least` and `most`.
-    pub(crate) fn between(least: Duration, most: Duration) -> Self {
-        let timeout = Self { least, most: most.max(least), millis: Arc::default() };
-        timeout.set(least);
+    /// Starts at `min`.
+    pub(crate) fn between(min: Duration, max: Duration) -> Self {
+        let timeout = Self { min, max: max.max(min), millis: Arc::default() };
+        timeout.set(min);
         timeout
     }
 
-    pub(crate) fn bound(&self) -> Duration {
+    pub(crate) fn get(&self) -> Duration {
         Duration::from_millis(self.millis.load(Ordering::Relaxed))
     }
 
@@ -34,8 +35,8 @@ impl AdaptiveTimeout {
         self.set(time.saturating_mul(2));
     }
 
-    fn set(&self, bound: Duration) {
-        let millis = bound.clamp(self.least, self.most).as_millis();
+    fn set(&self, timeout: Duration) {
+        let millis = timeout.clamp(self.min, self.max).as_millis();
         self.millis.store(u64::try_from(millis).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 }
@@ -48,14 +49,10 @@ mod tests {
     fn the_timeout_follows_the_time_that_answers_take() {
         let second = Duration::from_secs;
         let timeout = AdaptiveTimeout::between(second(2), second(10));
-        assert_eq!(timeout.bound(), second(2));
-        timeout.adapt(second(2));
-        assert_eq!(timeout.bound(), second(4));
-        timeout.adapt(second(3));
-        assert_eq!(timeout.bound(), second(6));
-        timeout.adapt(second(6));
-        assert_eq!(timeout.bound(), second(10));
-        timeout.adapt(Duration::from_millis(5));
-        assert_eq!(timeout.bound(), second(2));
+        assert_eq!(timeout.get(), second(2));
+        for (took, next) in [(second(2), 4), (second(3), 6), (second(6), 10), (Duration::from_millis(5), 2)] {
+            timeout.adapt(took);
+            assert_eq!(timeout.get(), second(next), "after a call of {took:?}");
+        }
     }
 }

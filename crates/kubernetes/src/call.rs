@@ -1,8 +1,8 @@
-//! Calls to the API server with a timeout, and the one classification of their errors.
+//! Calls to the API server with a timeout, and the classification of their errors.
 
 use kube::{Api, Client, Resource, ResourceExt, api::ListParams, core::NamespaceResourceScope};
 use serde::{Serialize, de::DeserializeOwned};
-use std::{fmt::Debug, future::Future, time::Duration};
+use std::{fmt::Debug, time::Duration};
 use thiserror::Error;
 use tokio::time::Instant;
 
@@ -11,23 +11,24 @@ use crate::adaptive_timeout::AdaptiveTimeout;
 /// What an error proves about the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
-    /// The object has another version, or a field has another owner. The cause may be an earlier request of ours that
-    /// took effect without an answer.
+    /// The object has another version, or a field has another owner. The cause may be an earlier request of
+    /// this process that took effect although its answer was lost.
     Conflict,
-    /// A creation found an object of that name.
+    /// An object of that name already exists.
     AlreadyExists,
     NotFound,
     /// The API server refuses the request as invalid (400, 422) and has written nothing.
     Invalid,
-    /// 401 or 403. This proves nothing about the object, because a deleted pod's token becomes invalid at once (K11).
+    /// 401 or 403. This proves nothing about the object, because a deleted pod's token becomes invalid at
+    /// once (K11).
     Denied,
-    /// No answer, or an answer that proves nothing: a timeout, a broken connection, 410, 429, 5xx or an unreadable
-    /// body.
+    /// No answer, or an answer that proves nothing: a timeout, a broken connection, 410, 429, 5xx or an
+    /// unreadable body.
     Unknown,
 }
 
 impl ErrorClass {
-    /// The name in labels of metrics and reasons of Events.
+    /// The name of the class in metric labels and Event reasons.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Conflict => "Conflict",
@@ -58,7 +59,7 @@ impl ErrorClass {
 
 #[derive(Debug, Error)]
 pub enum CallError {
-    /// The call had no answer in time. A write may have taken effect, or may still do so.
+    /// The call timed out. If it was a write, it may have taken effect or may still do so.
     #[error("{call}: no answer within {bound:?}")]
     Timeout { call: &'static str, bound: Duration },
     #[error("{call} failed")]
@@ -88,7 +89,7 @@ impl CallError {
         status.details.as_ref().is_some_and(|details| details.causes.iter().any(|cause| cause.field == field))
     }
 
-    /// The API server's own message if there is one, because it names the field and the reason.
+    /// Prefers the API server's own message, because that names the field and the reason.
     pub fn message(&self) -> String {
         match self {
             Self::Api { source, .. } => match source.as_ref() {
@@ -100,6 +101,7 @@ impl CallError {
     }
 }
 
+/// Awaits a request for at most `bound`. `call` names the request in errors.
 pub async fn bounded<T>(
     call: &'static str,
     bound: Duration,
@@ -151,15 +153,14 @@ impl Debug for Calls {
 }
 
 impl Calls {
-    /// Every call has the same timeout, `bound`.
     pub fn new(client: Client, bound: Duration) -> Self {
         Self::with_adaptive_timeout(client, bound, bound)
     }
 
-    /// The timeout grows with the time that answers take, from `bound` up to `most`. The client's own read timeout must
-    /// not be shorter than `most`.
-    pub fn with_adaptive_timeout(client: Client, bound: Duration, most: Duration) -> Self {
-        Self { client, timeout: AdaptiveTimeout::between(bound, most) }
+    /// The timeout adapts to the API server's response time, between `min` and `max`. The client's own read
+    /// timeout must be at least `max`.
+    pub fn with_adaptive_timeout(client: Client, min: Duration, max: Duration) -> Self {
+        Self { client, timeout: AdaptiveTimeout::between(min, max) }
     }
 
     /// The same client with another timeout.
@@ -168,52 +169,51 @@ impl Calls {
         Self::new(self.client.clone(), bound)
     }
 
-    /// The client itself, for requests that have no method here.
+    /// The underlying client, for requests that `Calls` has no method for.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// The timeout of the next call.
     pub fn bound(&self) -> Duration {
-        self.timeout.bound()
+        self.timeout.get()
     }
 
-    /// Reads the newest version of an object (a quorum read, since it gives no resourceVersion). `None` if there is
-    /// none.
+    /// Reads the newest version of an object. The request has no resourceVersion, so it is a quorum read.
     pub async fn get<K: Object>(&self, namespace: &str, name: &str) -> Result<Option<K>, CallError> {
         let api = self.api::<K>(namespace);
-        self.run("get", api.get_opt(name)).await
+        self.send("get", api.get_opt(name)).await
     }
 
     /// Reads the newest version of every object that the label selector `labels` matches.
     pub async fn list<K: Object>(&self, namespace: &str, labels: &str) -> Result<Vec<K>, CallError> {
         let api = self.api::<K>(namespace);
         let params = ListParams { label_selector: Some(labels.to_owned()), ..ListParams::default() };
-        self.run("list", api.list(&params)).await.map(|list| list.items)
+        self.send("list", api.list(&params)).await.map(|list| list.items)
     }
 
     pub(crate) fn api<K: Object>(&self, namespace: &str) -> Api<K> {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    pub(crate) async fn run<T>(
+    /// Awaits a request with the current timeout, and adapts the timeout to its duration.
+    pub(crate) async fn send<T>(
         &self,
         call: &'static str,
         future: impl Future<Output = Result<T, kube::Error>>,
     ) -> Result<T, CallError> {
         let began = Instant::now();
         let answer = bounded(call, self.bound(), future).await;
-        // A failed connection does not show how long answers take.
-        let unasked =
+        // A failed connection says nothing about the API server's response time.
+        let connection_failed =
             matches!(&answer, Err(CallError::Api { source, .. }) if !matches!(**source, kube::Error::Api(_)));
-        if !unasked {
+        if !connection_failed {
             self.timeout.adapt(began.elapsed());
         }
         answer
     }
 }
 
-/// The namespace and name of an object that is about to be written; both are required.
 pub(crate) fn namespace_and_name<K: Object>(
     call: &'static str,
     object: &K,
@@ -226,50 +226,48 @@ pub(crate) fn namespace_and_name<K: Object>(
 #[cfg(test)]
 mod tests {
     use super::{Calls, ErrorClass};
-    use crate::mock::{Answer, api_server};
+    use crate::mock::{MockResponse, api_server, mock_calls};
     use k8s_openapi::api::core::v1::Secret;
     use std::time::Duration;
 
-    async fn class_of(answer: Answer) -> ErrorClass {
-        let (client, _) = api_server(move |_| answer.clone());
-        let calls = Calls::new(client, Duration::from_millis(50));
+    async fn class_of(answer: MockResponse) -> ErrorClass {
+        let (calls, _) = mock_calls(move |_| answer.clone());
         calls.get::<Secret>("shop", "pg").await.unwrap_err().class()
     }
 
-    /// Only a fresh read proves anything (§2).
+    /// None of these answers says anything about the object, so the caller must read it again (§2).
     #[tokio::test(start_paused = true)]
     async fn inconclusive_answers_are_unknown() {
         for code in [429, 500, 502, 503, 504, 410] {
-            assert_eq!(class_of(Answer::status(code, "X")).await, ErrorClass::Unknown, "{code}");
+            assert_eq!(class_of(MockResponse::status(code, "X")).await, ErrorClass::Unknown, "{code}");
         }
         for code in [401, 403] {
-            assert_eq!(class_of(Answer::status(code, "X")).await, ErrorClass::Denied, "{code}");
+            assert_eq!(class_of(MockResponse::status(code, "X")).await, ErrorClass::Denied, "{code}");
         }
-        assert_eq!(class_of(Answer::Silence).await, ErrorClass::Unknown);
-        assert_eq!(class_of(Answer::Text(200, "not json".into())).await, ErrorClass::Unknown);
+        assert_eq!(class_of(MockResponse::Silence).await, ErrorClass::Unknown);
+        assert_eq!(class_of(MockResponse::Text(200, "not json".into())).await, ErrorClass::Unknown);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_api_server_is_heard_at_the_second_try() {
-        let (client, _) = api_server(|_| Answer::Silence);
+    async fn a_call_to_a_slow_api_server_succeeds_at_the_second_attempt() {
+        let (client, _) = api_server(|_| MockResponse::Silence);
         let calls = Calls::with_adaptive_timeout(client, Duration::from_secs(2), Duration::from_secs(10));
         let late = || async {
             tokio::time::sleep(Duration::from_millis(2100)).await;
             Ok::<_, kube::Error>(())
         };
-        assert!(calls.run("get", late()).await.is_err());
+        assert!(calls.send("get", late()).await.is_err());
         for _ in 0..3 {
-            assert!(calls.run("get", late()).await.is_ok());
+            assert!(calls.send("get", late()).await.is_ok());
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn conclusive_answers_have_a_class_each() {
-        assert_eq!(class_of(Answer::status(409, "Conflict")).await, ErrorClass::Conflict);
-        assert_eq!(class_of(Answer::status(409, "AlreadyExists")).await, ErrorClass::AlreadyExists);
-        assert_eq!(class_of(Answer::status(422, "Invalid")).await, ErrorClass::Invalid);
-        let (client, _) = api_server(|_| Answer::status(404, "NotFound"));
-        let calls = Calls::new(client, Duration::from_millis(50));
+        assert_eq!(class_of(MockResponse::status(409, "Conflict")).await, ErrorClass::Conflict);
+        assert_eq!(class_of(MockResponse::status(409, "AlreadyExists")).await, ErrorClass::AlreadyExists);
+        assert_eq!(class_of(MockResponse::status(422, "Invalid")).await, ErrorClass::Invalid);
+        let (calls, _) = mock_calls(|_| MockResponse::status(404, "NotFound"));
         assert!(calls.get::<Secret>("shop", "pg").await.unwrap().is_none());
     }
 }

@@ -1,10 +1,12 @@
-//! Clients without automatic retries and with timeouts.
+//! Builds clients that have timeouts and never retry automatically.
 //!
-//! By default, kube retries every request up to fifteen times after 429, 503 and 504, whatever its method, and waits
-//! for an answer without limit. The renewal of a Lease could then end after its deadline, and a write that took effect
-//! behind a 504 would be repeated and end in a conflict with itself. So `default_retry` is off in every client.
+//! By default, kube retries every request up to fifteen times after 429, 503 and 504, whatever its method,
+//! and waits for an answer without limit. The renewal of a Lease could then end after its deadline. A write
+//! that took effect despite a 504 would be repeated and conflict with itself. So `default_retry` is off in
+//! every client.
 //!
-//! There are two clients, because a client has one read timeout: a good one for a call would end every watch.
+//! There are two clients, because a client has only one read timeout, and a timeout that suits single
+//! requests would end every watch.
 
 use kube::{
     Client, Config,
@@ -22,7 +24,7 @@ mod credential_refresh;
 pub use credential_refresh::{ApiRequest, RequestObserver};
 
 /// Timeout for connecting, and for sending a request.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Error)]
 pub enum ClientError {
@@ -39,7 +41,7 @@ pub enum ClientError {
     Build(#[source] Box<kube::Error>),
 }
 
-/// Where the address and the credentials come from.
+/// Where the API server's address and the credentials come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// Only the pod's service account.
@@ -51,7 +53,7 @@ pub enum Origin {
 /// Two clients with the same credentials.
 #[derive(Clone)]
 pub struct Clients {
-    /// For single requests. Its read timeout counts from the request.
+    /// For single requests. The read timeout starts when a request is sent.
     pub calls: Client,
     /// For watches. It has no read timeout, because each watch has a timeout of its own.
     pub watches: Client,
@@ -66,9 +68,9 @@ impl std::fmt::Debug for Clients {
 }
 
 impl Clients {
-    /// Builds both clients. `read_timeout` is that of `calls`.
+    /// Builds both clients. `read_timeout` applies to `calls`.
     ///
-    /// Reads the credentials again each time, so that it also renews them after a 401 (K11).
+    /// Each call reads the credentials again, so this also serves to renew them after a 401 (K11).
     pub async fn build(origin: Origin, read_timeout: Duration) -> Result<Self, ClientError> {
         let base = match origin {
             Origin::InCluster => Config::incluster().map_err(ClientError::InCluster)?,
@@ -77,11 +79,8 @@ impl Clients {
         Self::from_config(base, read_timeout)
     }
 
-    /// Builds both clients from a kubeconfig, with `context` or else its current context. Reads the credentials again
-    /// each time.
-    ///
-    /// # Errors
-    /// If the file, or a file that it refers to, cannot be used.
+    /// Builds both clients from a kubeconfig, with `context` or else its current context. Each call reads the
+    /// credentials again.
     pub async fn from_kubeconfig(
         file: &Path,
         context: Option<&str>,
@@ -104,9 +103,7 @@ impl Clients {
         let watches = client(for_watches(base))?;
         Ok(Self { calls, watches, namespace })
     }
-}
 
-impl Clients {
     /// Adds an observer that counts each request, and renews the credentials after a 401 (K11).
     #[must_use]
     pub fn with_observer(
@@ -119,7 +116,8 @@ impl Clients {
         credential_refresh::refreshing_clients(self, renew, observer)
     }
 
-    /// As [`Clients::with_observer`], for clients of [`Clients::from_kubeconfig`]: reads that file again after a 401.
+    /// As [`Clients::with_observer`], for clients of [`Clients::from_kubeconfig`]: reads that file again
+    /// after a 401.
     #[must_use]
     pub fn with_kubeconfig_observer(
         self,
@@ -138,16 +136,14 @@ impl Clients {
 }
 
 /// Configures a client for single requests.
-pub fn for_calls(mut config: Config, read_timeout: Duration) -> Config {
-    config.default_retry = false;
-    config.connect_timeout = Some(CONNECT_TIMEOUT);
-    config.write_timeout = Some(CONNECT_TIMEOUT);
+pub fn for_calls(config: Config, read_timeout: Duration) -> Config {
+    let mut config = for_watches(config);
     config.read_timeout = Some(read_timeout);
     config.reset_reader_on_write = true;
     config
 }
 
-/// Configures a client for watches.
+/// Configures a client for watches, which need an unlimited read timeout.
 pub fn for_watches(mut config: Config) -> Config {
     config.default_retry = false;
     config.connect_timeout = Some(CONNECT_TIMEOUT);

@@ -1,12 +1,13 @@
-//! Conditions whose `lastTransitionTime` changes only with their status. Otherwise each write would cause a watch
-//! event, which would cause another write.
+//! Conditions whose `lastTransitionTime` changes only with their status. Otherwise each write would cause a
+//! watch event, which would cause another write.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-const MESSAGE_BYTES: usize = 32_768;
+/// The API server's limit for the message of a condition.
+const MAX_MESSAGE_BYTES: usize = 32_768;
 
-/// A condition without its time, which [`merge`] takes from the current one.
+/// A condition without `lastTransitionTime`, which [`merge`] fills in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     pub type_: String,
@@ -31,8 +32,8 @@ impl Wanted {
     }
 }
 
-/// Returns the wanted conditions, sorted by type. Each keeps the time of the current condition if the status is the
-/// same; otherwise it gets `now`.
+/// Returns the wanted conditions, sorted by type. Each keeps the time of the current condition if the status
+/// is the same; otherwise it gets `now`.
 pub fn merge(
     current: &[Condition],
     wanted: Vec<Wanted>,
@@ -48,7 +49,7 @@ pub fn merge(
                 .find(|old| old.type_ == wanted.type_ && old.status == status)
                 .map_or(Time(now), |old| old.last_transition_time.clone());
             let mut message = wanted.message;
-            while message.len() > MESSAGE_BYTES {
+            while message.len() > MAX_MESSAGE_BYTES {
                 message.pop();
             }
             Condition {

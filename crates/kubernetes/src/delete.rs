@@ -8,38 +8,29 @@ pub enum Deleted {
     /// The API server removes the object once its finalizers and grace period allow it.
     Accepted,
     Missing,
-    /// There is another object of that name, or it has changed since it was read. Read it again before you decide.
+    /// The object was replaced or changed since it was read. Read it again before deciding what to do.
     Changed,
 }
 
-/// What happens to the objects that the deleted one owns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dependents {
-    /// They are deleted after it.
-    Background,
-    /// They are deleted before it.
-    Foreground,
-    /// They stay (for a StatefulSet whose claim templates change, K13).
-    Orphan,
-}
-
+/// The preconditions of a deletion, and its effect on owned objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    pub dependents: Dependents,
-    /// Whether the deletion fails if the object has changed since it was read. The UID is compared in any case.
+    /// Whether owned objects stay. Otherwise they are deleted in the background.
+    pub orphan: bool,
+    /// Whether the deletion fails if the object has changed since it was read. The UID is always compared.
     pub unchanged: bool,
-    /// Replaces the grace period of a pod.
+    /// Overrides the grace period of a pod.
     pub grace_seconds: Option<u32>,
 }
 
 impl Deletion {
     /// Deletes this version of this object, and its dependents after it.
-    pub const UNCHANGED: Self =
-        Self { dependents: Dependents::Background, unchanged: true, grace_seconds: None };
+    pub const UNCHANGED: Self = Self { orphan: false, unchanged: true, grace_seconds: None };
     /// Deletes this object in any version, and its dependents after it.
-    pub const SAME: Self = Self { dependents: Dependents::Background, unchanged: false, grace_seconds: None };
-    /// Deletes this version of this object and leaves its dependents.
-    pub const ORPHAN: Self = Self { dependents: Dependents::Orphan, unchanged: true, grace_seconds: None };
+    pub const SAME: Self = Self { orphan: false, unchanged: false, grace_seconds: None };
+    /// Deletes this version of this object but keeps its dependents, such as the pods of a StatefulSet whose
+    /// claim templates change (K13).
+    pub const ORPHAN: Self = Self { orphan: true, unchanged: true, grace_seconds: None };
 }
 
 impl Calls {
@@ -54,18 +45,15 @@ impl Calls {
         if how.unchanged && version.is_none() {
             return Err(CallError::Incomplete { call: CALL, field: "metadata.resourceVersion" });
         }
+        let policy = if how.orphan { PropagationPolicy::Orphan } else { PropagationPolicy::Background };
         let params = DeleteParams {
-            propagation_policy: Some(match how.dependents {
-                Dependents::Background => PropagationPolicy::Background,
-                Dependents::Foreground => PropagationPolicy::Foreground,
-                Dependents::Orphan => PropagationPolicy::Orphan,
-            }),
+            propagation_policy: Some(policy),
             grace_period_seconds: how.grace_seconds,
             preconditions: Some(Preconditions { uid, resource_version: version.filter(|_| how.unchanged) }),
             ..DeleteParams::default()
         };
         let api = self.api::<K>(&namespace);
-        match self.run(CALL, api.delete(&name, &params)).await {
+        match self.send(CALL, api.delete(&name, &params)).await {
             Ok(_) => Ok(Deleted::Accepted),
             Err(error) => match error.class() {
                 ErrorClass::NotFound => Ok(Deleted::Missing),
@@ -79,12 +67,8 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::{Deleted, Deletion};
-    use crate::{
-        Calls,
-        mock::{Answer, api_server},
-    };
+    use crate::mock::{MockResponse, mock_calls};
     use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-    use std::time::Duration;
 
     fn pod(uid: Option<&str>) -> Pod {
         Pod {
@@ -101,13 +85,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_alone_deletes_nothing() {
-        let (client, log) = api_server(|_| Answer::status(409, "Conflict"));
-        let calls = Calls::new(client, Duration::from_secs(1));
+        let (calls, log) = mock_calls(|_| MockResponse::status(409, "Conflict"));
         assert!(calls.delete(&pod(None), Deletion::SAME).await.is_err());
         assert!(log.lock().unwrap().is_empty());
         assert_eq!(calls.delete(&pod(Some("u")), Deletion::UNCHANGED).await.unwrap(), Deleted::Changed);
-        let asked = log.lock().unwrap().pop().unwrap();
-        assert_eq!(asked.body["preconditions"]["uid"], "u");
-        assert_eq!(asked.body["preconditions"]["resourceVersion"], "7");
+        let request = log.lock().unwrap().pop().unwrap();
+        assert_eq!(request.body["preconditions"]["uid"], "u");
+        assert_eq!(request.body["preconditions"]["resourceVersion"], "7");
     }
 }

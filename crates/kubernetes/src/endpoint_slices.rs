@@ -1,8 +1,10 @@
-//! EndpointSlices of Services without a selector, which decide where `pgwrite` and `pgread` lead (K1–K4).
+//! Writes the EndpointSlices of `pgwrite` and `pgread`. These Services have no selector, so the slices alone
+//! decide where connections go (K1–K4).
 //!
-//! Only the leader adds endpoints. It replaces exactly the version whose epoch it has compared, and never touches a
-//! slice with a higher epoch (S5, `tests::an_older_leader_never_writes`). The operator creates missing slices without
-//! endpoints, and removes the endpoints of pods that no longer exist.
+//! Only the leader adds endpoints. It compares the epoch in the slice with its own and replaces exactly the
+//! version that it compared, so it never overwrites a slice of a later leader (S5,
+//! `tests::an_older_leader_never_writes`). The operator creates missing slices without endpoints, and removes
+//! the endpoints of pods that no longer exist.
 
 use crate::{
     apply::FieldManager,
@@ -16,7 +18,6 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
-use kube::api::PostParams;
 use std::{collections::BTreeMap, net::IpAddr};
 
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -25,13 +26,14 @@ pub const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 pub const MANAGED_BY: &str = "matriarch.dev";
 /// The epoch of the leader that wrote a slice.
 pub const EPOCH_ANNOTATION: &str = "matriarch.dev/epoch";
-/// The boot of the leader that wrote a slice.
+/// The boot of the leader that wrote a slice: a random number that changes with every start of its
+/// supervisor.
 pub const BOOT_ANNOTATION: &str = "matriarch.dev/boot";
 
-/// After this many conflicts in a row a write fails. Each conflict is a change by another writer.
-const ATTEMPTS: usize = 4;
+/// A write fails after this many conflicts with other writers in a row.
+const MAX_ATTEMPTS: usize = 4;
 
-/// The family of a slice's addresses; a slice has only one.
+/// The IP family of a slice. All addresses in a slice are of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IpFamily {
     V4,
@@ -62,7 +64,7 @@ pub struct Route {
     pub service: String,
     /// The *name* of the Service's port, which kube-proxy matches (K2).
     pub port_name: String,
-    /// The number of the pods' port.
+    /// The port number on the pods.
     pub port: u16,
     pub owner: OwnerReference,
     /// Additional labels, such as those of the cluster.
@@ -80,7 +82,7 @@ pub fn slice_name(service: &str, family: IpFamily) -> String {
     format!("{service}-{}", family.as_str().to_lowercase())
 }
 
-/// A pod to which a route leads.
+/// A pod that a Service routes to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub pod: String,
@@ -91,9 +93,10 @@ pub struct Target {
     pub zone: Option<String>,
 }
 
+/// A slice as it was read from the API server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SliceState {
-    /// The epoch of the leader that wrote it; `None` if the annotation is missing or unreadable.
+    /// The epoch of the leader that wrote the slice; `None` if the annotation is missing or unreadable.
     pub epoch: Option<Epoch>,
     pub boot: Option<Boot>,
     /// The pod's UID and the addresses of each endpoint.
@@ -121,16 +124,15 @@ impl SliceState {
         }
     }
 
-    /// Whether its only endpoint is this pod, at one of these addresses.
+    /// Whether the slice's only endpoint is this pod, at one of these addresses.
     pub fn points_only_at(&self, uid: &str, addresses: &[IpAddr]) -> bool {
         let ours: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         match self.endpoints.as_slice() {
-            [(Some(there), at)] => there == uid && !at.is_empty() && at.iter().all(|a| ours.contains(a)),
+            [(Some(current), at)] => current == uid && !at.is_empty() && at.iter().all(|a| ours.contains(a)),
             _ => false,
         }
     }
 
-    /// Whether it has no endpoints.
     pub fn is_empty(&self) -> bool {
         self.endpoints.is_empty()
     }
@@ -141,7 +143,7 @@ pub enum Published {
     Written,
     /// The slice had this content already, so nothing was written.
     Unchanged,
-    /// A later leader has written the slice, so this one must leave it alone.
+    /// A leader of a later epoch has written the slice, so nothing was written.
     Superseded {
         by: Epoch,
     },
@@ -166,8 +168,8 @@ impl Slices {
         Ok(read.map(SliceState::of))
     }
 
-    /// Creates a slice without endpoints if there is none. Only the operator can, because the agents' Role names
-    /// objects that exist. True if it created one.
+    /// Creates a slice without endpoints if none exists, and returns whether it did. Only the operator can do
+    /// this, because the agents' Role is limited to named, existing objects.
     pub async fn create_missing(&self, route: &Route, family: IpFamily) -> Result<bool, CallError> {
         if self.read(route, family).await?.is_some() {
             return Ok(false);
@@ -179,8 +181,9 @@ impl Slices {
         }
     }
 
-    /// Makes `targets` the endpoints of the slice, unless a leader of a later epoch has written it. Only the leader
-    /// calls this. It creates the slice again if it was deleted. After an error, the content of the slice is unknown.
+    /// Makes `targets` the endpoints of the slice, unless a leader of a later epoch has written it. Only the
+    /// leader calls this. It creates the slice again if it was deleted. After an error, the content of the
+    /// slice is unknown.
     pub async fn publish(
         &self,
         route: &Route,
@@ -193,8 +196,8 @@ impl Slices {
         self.write(route, family, wanted, epoch, true, None).await
     }
 
-    /// As [`Slices::publish`], but skips the first read: `seen` was read earlier, and is written over if it has not
-    /// changed.
+    /// Like [`Slices::publish`], but saves the first read by trying to replace `seen`, which was read
+    /// earlier.
     pub async fn publish_over(
         &self,
         seen: SliceState,
@@ -208,8 +211,8 @@ impl Slices {
         self.write(route, family, wanted, epoch, true, Some(seen)).await
     }
 
-    /// Removes all endpoints, unless a leader of a later epoch has written the slice. A leader calls this when it
-    /// leaves (K3), or when it may no longer lead.
+    /// Removes all endpoints, unless a leader of a later epoch has written the slice. A leader calls this
+    /// when its pod terminates or when it may no longer lead (K3).
     pub async fn retract(
         &self,
         route: &Route,
@@ -221,8 +224,9 @@ impl Slices {
         self.write(route, family, wanted, epoch, false, None).await
     }
 
-    /// Removes all endpoints if the slice has not changed since `seen` was read, and keeps its epoch (K3). The operator
-    /// calls this when the pod no longer exists or has another address. False if the slice has changed.
+    /// Removes all endpoints but keeps the epoch. Returns false and writes nothing if the slice has changed
+    /// since `seen` was read. The operator calls this when the pod no longer exists or has another address
+    /// (K3).
     pub async fn empty(&self, route: &Route, family: IpFamily, seen: &SliceState) -> Result<bool, CallError> {
         if seen.is_empty() {
             return Ok(true);
@@ -246,25 +250,26 @@ impl Slices {
         create: bool,
         mut seen: Option<SliceState>,
     ) -> Result<Published, CallError> {
-        // An old version may only be written over, since that fails if it is outdated. That nothing has to be written,
-        // or that a later leader was here, takes a fresh read.
-        seen =
-            seen.filter(|there| there.epoch.is_none_or(|at| at <= epoch) && !contains(&there.slice, &wanted));
+        // An earlier read is safe as the base of a write, because the write fails if that version is
+        // outdated. The results `Unchanged` and `Superseded` involve no write, so they need a fresh read.
+        seen = seen.filter(|current| {
+            current.epoch.is_none_or(|at| at <= epoch) && !contains(&current.slice, &wanted)
+        });
         let mut attempt = 1;
         loop {
-            let there = match seen.take() {
-                Some(there) => Some(there),
+            let current = match seen.take() {
+                Some(current) => Some(current),
                 None => self.read(route, family).await?,
             };
-            let written = match there {
-                Some(there) => {
-                    if let Some(by) = there.epoch.filter(|there| *there > epoch) {
+            let written = match current {
+                Some(current) => {
+                    if let Some(by) = current.epoch.filter(|current| *current > epoch) {
                         return Ok(Published::Superseded { by });
                     }
-                    if contains(&there.slice, &wanted) {
+                    if contains(&current.slice, &wanted) {
                         return Ok(Published::Unchanged);
                     }
-                    self.replace(&there, wanted.clone()).await
+                    self.replace(&current, wanted.clone()).await
                 }
                 None if create => self.create(&wanted).await,
                 None => return Ok(Published::Unchanged),
@@ -273,7 +278,7 @@ impl Slices {
                 Ok(()) => return Ok(Published::Written),
                 Err(error) => match error.class() {
                     ErrorClass::Conflict | ErrorClass::AlreadyExists | ErrorClass::NotFound
-                        if attempt < ATTEMPTS =>
+                        if attempt < MAX_ATTEMPTS =>
                     {
                         attempt += 1;
                     }
@@ -287,29 +292,25 @@ impl Slices {
         const CALL: &str = "create slice";
         let (namespace, _) = crate::call::namespace_and_name(CALL, slice)?;
         let api = self.calls.api::<EndpointSlice>(&namespace);
-        self.calls.run(CALL, api.create(&self.params(), slice)).await.map(drop)
+        self.calls.send(CALL, api.create(&self.manager.post_params(), slice)).await.map(drop)
     }
 
     /// Replaces exactly the version that was compared. Keeps labels and annotations of other writers.
-    async fn replace(&self, there: &SliceState, wanted: EndpointSlice) -> Result<(), CallError> {
+    async fn replace(&self, current: &SliceState, wanted: EndpointSlice) -> Result<(), CallError> {
         const CALL: &str = "replace slice";
         let (namespace, name) = crate::call::namespace_and_name(CALL, &wanted)?;
-        let mut metadata = there.slice.metadata.clone();
+        let mut metadata = current.slice.metadata.clone();
         metadata.managed_fields = None;
         metadata.owner_references = wanted.metadata.owner_references;
         metadata.labels.get_or_insert_default().extend(wanted.metadata.labels.unwrap_or_default());
         metadata.annotations.get_or_insert_default().extend(wanted.metadata.annotations.unwrap_or_default());
         let slice = EndpointSlice { metadata, ..wanted };
         let api = self.calls.api::<EndpointSlice>(&namespace);
-        self.calls.run(CALL, api.replace(&name, &self.params(), &slice)).await.map(drop)
-    }
-
-    fn params(&self) -> PostParams {
-        PostParams { field_manager: Some(self.manager.as_str().to_owned()), ..PostParams::default() }
+        self.calls.send(CALL, api.replace(&name, &self.manager.post_params(), &slice)).await.map(drop)
     }
 }
 
-pub fn build_slice(
+fn build_slice(
     route: &Route,
     family: IpFamily,
     epoch: Option<Epoch>,

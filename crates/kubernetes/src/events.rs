@@ -1,8 +1,8 @@
-//! Sends Events, for people who run `kubectl describe`.
+//! Sends Kubernetes Events.
 //!
-//! An Event that cannot be sent is logged and dropped, so that it never fails the work that it reports. Kubernetes
-//! merges Events of the same reason and action and keeps the *first* note. So a note must not contain numbers that
-//! change; they belong in conditions and logs.
+//! An Event that cannot be sent is logged and dropped, so that it never fails the work that it reports.
+//! Kubernetes merges Events of the same reason and action and keeps the *first* note. So a note must not
+//! contain numbers that change; those belong in conditions and logs.
 
 use crate::call::{Calls, bounded};
 use kube::{
@@ -10,7 +10,6 @@ use kube::{
     runtime::events::{Event, EventType, Recorder, Reporter},
 };
 
-/// The type of an Event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
     Normal,
@@ -37,8 +36,8 @@ impl EventRecorder {
         Self { recorder: Recorder::new(calls.client().clone(), reporter), calls }
     }
 
-    /// Sends an Event about the object `on`. `reason` and `action` are constants in PascalCase; the note is cut at 1
-    /// kB.
+    /// Sends an Event about the object `on`. `reason` and `action` are constants in PascalCase. The note is
+    /// truncated to 1 kB.
     pub async fn publish<K>(&self, on: &K, severity: Severity, reason: &str, action: &str, note: &str)
     where
         K: Resource<DynamicType = ()>,
@@ -48,9 +47,9 @@ impl EventRecorder {
                 Severity::Normal => EventType::Normal,
                 Severity::Warning => EventType::Warning,
             },
-            reason: cut(reason, 128),
-            note: (!note.is_empty()).then(|| cut(note, 1024)),
-            action: cut(action, 128),
+            reason: truncate(reason, 128),
+            note: (!note.is_empty()).then(|| truncate(note, 1024)),
+            action: truncate(action, 128),
             secondary: None,
         };
         let reference = on.object_ref(&());
@@ -62,8 +61,8 @@ impl EventRecorder {
     }
 }
 
-/// Cuts `text` between two characters to at most `bytes` bytes.
-fn cut(text: &str, bytes: usize) -> String {
+/// Truncates `text` at a character boundary to at most `bytes` bytes.
+fn truncate(text: &str, bytes: usize) -> String {
     let end = text.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= bytes).last();
     text.get(..end.unwrap_or(0)).unwrap_or_default().to_owned()
 }
@@ -72,7 +71,7 @@ fn cut(text: &str, bytes: usize) -> String {
 mod tests {
     #[test]
     fn a_long_note_is_cut_between_characters() {
-        assert_eq!(super::cut("äöü", 5), "äö");
-        assert_eq!(super::cut("abc", 5), "abc");
+        assert_eq!(super::truncate("äöü", 5), "äö");
+        assert_eq!(super::truncate("abc", 5), "abc");
     }
 }

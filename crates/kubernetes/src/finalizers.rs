@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Calls {
-    /// Adds a finalizer to an object, or removes it. The resourceVersion is a precondition, so that finalizers that
-    /// others add at the same time are not lost. An object that is gone is no error.
+    /// Adds or removes a finalizer. The resourceVersion is a precondition, so that finalizers that other
+    /// controllers add concurrently are not lost. Succeeds if the object no longer exists.
     pub async fn set_finalizer<K: Object>(
         &self,
         object: &ObjectMeta,
@@ -19,10 +19,10 @@ impl Calls {
         wanted: bool,
     ) -> Result<(), CallError> {
         let mut finalizers = object.finalizers.clone().unwrap_or_default();
-        if finalizers.iter().any(|there| there == finalizer) == wanted {
+        if finalizers.iter().any(|current| current == finalizer) == wanted {
             return Ok(());
         }
-        finalizers.retain(|there| there != finalizer);
+        finalizers.retain(|current| current != finalizer);
         finalizers.extend(wanted.then(|| finalizer.to_owned()));
         let patch = Patch::Merge(json!({"metadata": {
             "uid": object.uid, "resourceVersion": object.resource_version, "finalizers": finalizers,
@@ -30,16 +30,17 @@ impl Calls {
         let params = PatchParams::apply(FieldManager::OPERATOR.as_str());
         let api = self.api::<K>(object.namespace.as_deref().unwrap_or_default());
         let name = object.name.as_deref().unwrap_or_default();
-        match self.run("set finalizers", api.patch_metadata(name, &params, &patch)).await {
+        match self.send("set finalizers", api.patch_metadata(name, &params, &patch)).await {
             Err(error) if error.class() != ErrorClass::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Whether the namespace is known to be in deletion. A finalizer that is added then may never be removed.
+    /// Whether the namespace is known to be terminating. A finalizer that is added in such a namespace may
+    /// never be removed.
     pub async fn is_namespace_terminating(&self, name: &str) -> bool {
         let api = Api::<Namespace>::all(self.client().clone());
-        let namespace = self.run("get namespace", api.get_metadata(name)).await;
+        let namespace = self.send("get namespace", api.get_metadata(name)).await;
         namespace.is_ok_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
     }
 }

@@ -1,4 +1,5 @@
-//! Labels of pods, above all `role` (K18). They are for people and never decide where a Service leads.
+//! Sets labels of pods, mainly `role`. The labels are informational and never decide where a Service routes
+//! (K18).
 
 use crate::{
     apply::FieldManager,
@@ -66,11 +67,11 @@ pub(crate) async fn label(
     let patch = json!({"metadata": {"uid": uid, "labels": labels}});
     let params = PatchParams { field_manager: Some(manager.as_str().to_owned()), ..PatchParams::default() };
     let api = calls.api::<Pod>(namespace);
-    match calls.run("label pod", api.patch_metadata(name, &params, &Patch::Merge(&patch))).await {
+    match calls.send("label pod", api.patch_metadata(name, &params, &Patch::Merge(&patch))).await {
         Ok(_) => Ok(Labelled::Set),
         Err(error) => match error.class() {
-            // For another UID, the API server answers 409, or 422 for that field, since it is immutable. Any other 422
-            // is an error.
+            // If the pod has another UID, the API server answers 409, or 422 because `metadata.uid` is
+            // immutable. Any other 422 is an error.
             ErrorClass::NotFound | ErrorClass::Conflict => Ok(Labelled::OtherPod),
             ErrorClass::Invalid if error.names_field("metadata.uid") => Ok(Labelled::OtherPod),
             _ => Err(error),
@@ -81,44 +82,30 @@ pub(crate) async fn label(
 #[cfg(test)]
 mod tests {
     use super::{Labelled, Role, set_role};
-    use crate::{
-        Calls,
-        mock::{Answer, api_server},
-    };
+    use crate::mock::{MockResponse, mock_calls};
     use serde_json::json;
-    use std::time::Duration;
 
-    /// Every label patch includes the pod's UID.
     #[tokio::test]
-    async fn k18_a_label_is_for_one_pod_only() {
-        let (client, log) = api_server(|asked| {
-            if asked.body["metadata"]["uid"] == "new" {
-                Answer::Json(
-                    200,
-                    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1",
-                    "metadata": {"name": "pg-0"}}),
-                )
-            } else {
-                Answer::Json(
-                    422,
-                    json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 422,
-                    "reason": "Invalid", "message": "field is immutable",
-                    "details": {"causes": [{"reason": "FieldValueInvalid", "message": "", "field": "metadata.uid"}]}}),
-                )
-            }
+    async fn k18_a_label_patch_includes_the_pods_uid() {
+        let patched = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1",
+            "metadata": {"name": "pg-0"}});
+        let other_uid = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 422,
+            "reason": "Invalid", "message": "field is immutable",
+            "details": {"causes": [{"reason": "FieldValueInvalid", "message": "", "field": "metadata.uid"}]}});
+        let (calls, log) = mock_calls(move |request| match request.body["metadata"]["uid"].as_str() {
+            Some("new") => MockResponse::Json(200, patched.clone()),
+            _ => MockResponse::Json(422, other_uid.clone()),
         });
-        let calls = Calls::new(client, Duration::from_secs(1));
         let old = set_role(&calls, "shop", "pg-0", "old", Some(Role::Master)).await.unwrap();
         assert_eq!(old, Labelled::OtherPod);
         assert_eq!(set_role(&calls, "shop", "pg-0", "new", None).await.unwrap(), Labelled::Set);
-        let asked = log.lock().unwrap().pop().unwrap();
-        assert_eq!(asked.body, json!({"metadata": {"uid": "new", "labels": {"role": null}}}));
+        let request = log.lock().unwrap().pop().unwrap();
+        assert_eq!(request.body, json!({"metadata": {"uid": "new", "labels": {"role": null}}}));
     }
 
     #[tokio::test]
-    async fn a_refusal_is_not_another_pod() {
-        let (client, _) = api_server(|_| Answer::status(422, "denied by policy"));
-        let calls = Calls::new(client, Duration::from_secs(1));
+    async fn a_refusal_by_policy_is_an_error() {
+        let (calls, _) = mock_calls(|_| MockResponse::status(422, "denied by policy"));
         assert!(set_role(&calls, "shop", "pg-0", "u", Some(Role::Master)).await.is_err());
     }
 }

@@ -1,20 +1,21 @@
-//! Leader election over a Lease, for any program. This is the driver of the state machine [`ha::election`].
+//! Leader election over a Lease, for any program. This module drives the state machine in [`ha::election`].
 //!
-//! It sends the requests that the state machine wants, each with a timeout, feeds it with the answers and with a watch
-//! of the Lease, and publishes who leads and until when (by `CLOCK_BOOTTIME`). A deadline counts from the start of the
-//! last successful request, and nobody is `Leading` after it. The Lease is not released before the work of the term has
-//! ended (`tests::the_lease_is_released_only_after_the_work_ended`).
+//! The driver sends the requests that the state machine asks for, each with a timeout. It feeds the answers
+//! and a watch of the Lease back into the state machine, and publishes who leads and until when (by
+//! `CLOCK_BOOTTIME`). The deadline counts from the start of the last successful request, and a process is
+//! never `Leading` after its deadline. The Lease is released only after the work of the term has ended
+//! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
-//! Candidates wait for one TTL before they take a Lease that is missing or that nobody ever held, because the holder of
-//! a deleted Lease may still act. So create the Lease beforehand, without a holder.
+//! Candidates wait for one TTL before they acquire a Lease that is missing or was never held, because the
+//! holder of a deleted Lease may still be acting. So create the Lease beforehand, without a holder.
 
-mod label;
 mod lease;
 
 use crate::{
     apply::FieldManager,
     call::{CallError, Calls, ErrorClass},
     clock::boottime,
+    labels::{self, Labelled},
     watch::{Lookup, Selection, Watch},
 };
 use ha::{
@@ -22,31 +23,34 @@ use ha::{
     election::{Answer, Candidacy, Candidate, Next, NotInOffice, Request},
 };
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::{Client, api::PostParams};
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use kube::Client;
+use serde_json::json;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub use label::label_pod;
 pub use lease::ELECTION_ANNOTATION;
 
-/// The shortest wait in the main loop. It only keeps the loop from spinning and is not a rule of the protocol.
+/// The shortest wait in the main loop. It only keeps the loop from spinning and is not a rule of the
+/// protocol.
 const MIN_WAIT: Duration = Duration::from_millis(5);
-/// The shortest and longest time after which a watch is started again. A dead connection is noticed no sooner.
-const WATCH_PERIOD: (Duration, Duration) = (Duration::from_secs(2), crate::watch::PERIOD);
+/// The watch is restarted once per TTL, within these limits. A dead connection is not noticed sooner.
+const MIN_WATCH_PERIOD: Duration = Duration::from_secs(2);
+const MAX_WATCH_PERIOD: Duration = crate::watch::PERIOD;
 
 /// Whether this process may act as the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Leadership {
-    /// It may not act.
+    /// The process must not act.
+    #[default]
     Standby,
-    /// It may act until the deadline, unless this value changes earlier.
+    /// The process may act until the deadline, unless this value changes earlier.
     Leading {
         /// The deadline by `CLOCK_BOOTTIME`. Each renewal extends it.
         until: Instant,
         /// The epoch, which is higher than that of every earlier term.
         epoch: u64,
     },
-    /// It must end its work now, before the deadline.
+    /// The process must end its work now, and be done before the deadline.
     Ending {
         /// The deadline by `CLOCK_BOOTTIME`.
         until: Instant,
@@ -67,9 +71,8 @@ impl Leadership {
 }
 
 /// What this process knows about the election.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ElectionView {
-    /// Whether this process may act.
     pub leadership: Leadership,
     /// Identity and name of the last known holder of the Lease.
     pub holder: Option<(String, String)>,
@@ -77,7 +80,7 @@ pub struct ElectionView {
     pub epoch: Option<u64>,
     /// When the term of that holder ends, unless it renews the Lease.
     pub expires: Option<Instant>,
-    /// The last time at which all this was current; `None` if there was no answer yet.
+    /// When this view was last known to be current; `None` before the API server's first answer.
     pub confirmed: Option<Instant>,
     /// The TTL in the Lease.
     pub ttl: Option<Duration>,
@@ -90,27 +93,11 @@ pub struct ElectionView {
 /// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// What the error proves.
     pub class: ErrorClass,
     /// The verb of the request as in RBAC rules.
     pub verb: &'static str,
     /// The message of the API server, or the reason why there was no answer.
     pub message: Arc<str>,
-}
-
-impl Default for ElectionView {
-    fn default() -> Self {
-        Self {
-            leadership: Leadership::Standby,
-            holder: None,
-            epoch: None,
-            expires: None,
-            confirmed: None,
-            ttl: None,
-            candidates: BTreeMap::new(),
-            problem: None,
-        }
-    }
 }
 
 impl ElectionView {
@@ -120,7 +107,7 @@ impl ElectionView {
         self.expires.is_some_and(|expires| now < expires).then_some(name)
     }
 
-    /// The age of this view at `now`.
+    /// How long before `now` this view was last known to be current.
     pub fn age(&self, now: Instant) -> Option<Duration> {
         self.confirmed.map(|confirmed| now.since(confirmed))
     }
@@ -129,7 +116,7 @@ impl ElectionView {
 /// A command to a running election.
 #[derive(Debug)]
 pub enum ElectionCommand {
-    /// End this process's term in favour of the named candidate, or of the best one.
+    /// Ends this process's term in favor of the named candidate, or else of the best one.
     StepDown {
         /// The name or the identity of the next leader.
         to: Option<String>,
@@ -141,9 +128,8 @@ pub enum ElectionCommand {
 /// The channels between an election and its owner.
 #[derive(Debug)]
 pub struct ElectionChannels {
-    /// Receives every change.
+    /// The election publishes every change of its view here.
     pub view: watch::Sender<ElectionView>,
-    /// Commands of the owner.
     pub commands: mpsc::Receiver<ElectionCommand>,
     /// The number of running tasks that must end before the Lease is released.
     pub active_work: watch::Receiver<usize>,
@@ -157,15 +143,16 @@ pub struct Election {
     name: String,
     candidate: Candidate,
     watch: Watch<Lease>,
-    /// The last known Lease. A replacement keeps its other metadata.
+    /// The last known Lease. Updates start from it, to preserve metadata that other writers have set.
     lease: Option<Lease>,
     problem: Option<Problem>,
     ending: bool,
 }
 
 impl Election {
-    /// A candidate for the Lease `name`. Its identity must be unique to this start of the process. `watches` must have
-    /// no read timeout ([`crate::client::Clients::watches`]); the timeout of calls follows from the TTL.
+    /// Creates a candidate for the Lease `name`. The candidate's identity must be unique to this start of the
+    /// process. `watches` must have no read timeout ([`crate::client::Clients::watches`]). The timeout of
+    /// calls is derived from the TTL.
     pub fn new(
         calls: &Calls,
         watches: Client,
@@ -175,7 +162,7 @@ impl Election {
     ) -> Self {
         let (namespace, name) = (namespace.into(), name.into());
         let times = candidate.times();
-        let period = times.ttl().clamp(WATCH_PERIOD.0, WATCH_PERIOD.1);
+        let period = times.ttl().clamp(MIN_WATCH_PERIOD, MAX_WATCH_PERIOD);
         let watch = Watch::start(watches, &namespace, Selection::Name(name.clone()), period);
         Self {
             calls: calls.within(times.call()),
@@ -189,8 +176,8 @@ impl Election {
         }
     }
 
-    /// Runs until `stop` is ready and publishes every change. Then waits until the work has ended or its deadline has
-    /// passed, and releases the Lease.
+    /// Runs until `stop` is ready and publishes every change. Then waits until the work has ended or its
+    /// deadline has passed, and releases the Lease.
     pub async fn run(mut self, mut channels: ElectionChannels, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         let mut watch_state = self.watch.subscribe();
@@ -213,18 +200,18 @@ impl Election {
         }
         self.end_work(&mut channels).await;
         let led = self.candidate.holds();
-        let last = self.candidate.release(boottime()).or_else(|| self.candidate.withdraw());
+        let last_request = self.candidate.release(boottime()).or_else(|| self.candidate.withdraw());
         self.publish(&channels.view);
-        if let Some(request) = last {
+        if let Some(request) = last_request {
             self.send_request(&request).await;
         }
-        // Try again if the answer was lost, or if another candidate has changed the Lease meanwhile.
-        let last = boottime().after(self.candidate.times().call() * 2);
-        while self.candidate.holds() && boottime() < last {
+        // Retry the release if its answer was lost, or if another candidate has changed the Lease meanwhile.
+        let deadline = boottime().after(self.candidate.times().call() * 2);
+        while self.candidate.holds() && boottime() < deadline {
             match self.candidate.next(boottime()) {
                 Next::Ask(request) => self.send_request(&request).await,
                 Next::Wait(until) => {
-                    tokio::time::sleep(until.min(last).since(boottime()).max(MIN_WAIT)).await;
+                    tokio::time::sleep(until.min(deadline).since(boottime()).max(MIN_WAIT)).await;
                 }
             }
         }
@@ -233,6 +220,7 @@ impl Election {
         }
     }
 
+    /// Wakes earlier if the term ends before `until`, so that its end is published in time.
     async fn sleep_until(&self, until: Instant) {
         let now = boottime();
         let wake =
@@ -240,7 +228,8 @@ impl Election {
         tokio::time::sleep(wake.since(now).max(MIN_WAIT)).await;
     }
 
-    /// Asks the owner to end its work and waits for that. Meanwhile renews the Lease, but for one TTL at most.
+    /// Asks the owner to end its work and waits until it has. Keeps renewing the Lease meanwhile, but for at
+    /// most one TTL.
     async fn end_work(&mut self, channels: &mut ElectionChannels) {
         self.ending = true;
         self.publish(&channels.view);
@@ -266,28 +255,28 @@ impl Election {
 
     async fn handle_command(&mut self, command: ElectionCommand, channels: &mut ElectionChannels) {
         let ElectionCommand::StepDown { to, answer } = command;
-        let refused = if self.candidate.leads(boottime()) {
-            self.candidate.successor_called(to.as_deref()).err()
-        } else {
-            Some(NotInOffice::NotLeading)
-        };
-        let outcome = if let Some(refused) = refused {
-            Err(refused)
-        } else {
-            self.end_work(channels).await;
-            self.ending = false;
-            match self.candidate.step_down(to.as_deref(), boottime()) {
-                Ok(request) => {
-                    self.publish(&channels.view);
-                    self.send_request(&request).await;
-                    tracing::info!(lease = %self.name, ?to, "stepped down");
-                    Ok(())
-                }
-                Err(error) => Err(error),
-            }
-        };
+        let outcome = self.step_down(to.as_deref(), channels).await;
         // The sender of the command may have stopped waiting.
         let _ = answer.send(outcome);
+    }
+
+    async fn step_down(
+        &mut self,
+        to: Option<&str>,
+        channels: &mut ElectionChannels,
+    ) -> Result<(), NotInOffice> {
+        if !self.candidate.leads(boottime()) {
+            return Err(NotInOffice::NotLeading);
+        }
+        // Check the successor first, so that a refused request does not interrupt the work.
+        self.candidate.successor_called(to)?;
+        self.end_work(channels).await;
+        self.ending = false;
+        let request = self.candidate.step_down(to, boottime())?;
+        self.publish(&channels.view);
+        self.send_request(&request).await;
+        tracing::info!(lease = %self.name, ?to, "stepped down");
+        Ok(())
     }
 
     fn publish(&self, sender: &watch::Sender<ElectionView>) {
@@ -357,8 +346,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // If the decision was made on another version than the known Lease, the state machine has to read the
-                // Lease again.
+                // If the state machine decided on another version than the known Lease, `Lost` makes it read
+                // the Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));
@@ -407,14 +396,16 @@ impl Election {
 
     async fn create(&mut self, lease: &Lease) -> Result<Answer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
-        let written = self.calls.run("create lease", api.create(&post_params(), lease)).await?;
+        let params = FieldManager::ELECTION.post_params();
+        let written = self.calls.send("create lease", api.create(&params, lease)).await?;
         Ok(self.accept_written(written))
     }
 
     /// Replaces exactly the version on which the decision was made.
     async fn replace(&mut self, lease: &Lease) -> Result<Answer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
-        let written = self.calls.run("replace lease", api.replace(&self.name, &post_params(), lease)).await?;
+        let params = FieldManager::ELECTION.post_params();
+        let written = self.calls.send("replace lease", api.replace(&self.name, &params, lease)).await?;
         Ok(self.accept_written(written))
     }
 
@@ -425,8 +416,16 @@ impl Election {
     }
 }
 
-fn post_params() -> PostParams {
-    PostParams { field_manager: Some(FieldManager::ELECTION.as_str().to_owned()), ..PostParams::default() }
+/// Sets a label on a candidate's own pod, unless the pod of that name has another UID. The label is for users
+/// and selectors; the election does not read it (K18).
+pub async fn label_pod(
+    calls: &Calls,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+    (key, value): (&str, &str),
+) -> Result<Labelled, CallError> {
+    labels::label(calls, FieldManager::ELECTION, (namespace, name, uid), &json!({key: value})).await
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Adapters over the Kubernetes API.
 //!
-//! Every call has a timeout, and no call is retried without its caller. An answer that proves nothing about the object
-//! (401, 403, 429, 5xx or a timeout) counts as *unknown*. A writer uses typed server-side apply for the fields that it
-//! owns alone, and compare-and-swap on `resourceVersion` where several writers compete ([`record`],
-//! [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL, and no other crate builds
-//! patches.
+//! Every call has a timeout, and the client never retries on its own. An answer that proves nothing about the
+//! object (401, 403, 429, 5xx or a timeout) counts as *unknown*. Fields with a single writer use typed
+//! server-side apply. Where several writers compete, they use compare-and-swap on `resourceVersion`
+//! ([`record`], [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL, and no
+//! other crate builds patches.
 
 mod adaptive_timeout;
 pub mod apply;

@@ -1,24 +1,21 @@
-//! Reads nodes, and volumes that can be used on one node only (K14).
+//! Reads nodes, and finds out which node a local volume is tied to (K14).
 //!
-//! Both kinds are cluster-wide, so an operator with rights in a few namespaces may not read them. A node that cannot be
-//! read is unknown. Only a 404 of the API server means that it does not exist.
+//! Nodes and volumes are cluster-scoped, so an operator that is limited to some namespaces may not
+//! be allowed to read them. A node that cannot be read is unknown. Only a 404 means that it does not exist.
 
-use k8s_openapi::{
-    Metadata,
-    api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, PersistentVolume};
 use kube::{Api, Resource, api::ListParams};
 use serde::de::DeserializeOwned;
 
 use crate::call::Calls;
 
-/// The taint with which a person or a cloud controller confirms that a node is shut down and its pods have ended.
+/// The taint with which an administrator or a cloud controller confirms that a node is shut down and its pods
+/// have ended.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
-/// Labels by which drivers tie a volume to the disk of one node. The value is the node's name, or its host's.
+/// Labels by which storage drivers tie a volume to one node. The value is the node's name or its host name.
 const HOST_LABELS: [&str; 5] = [
     HOST,
     "topology.topolvm.io/node",
@@ -30,7 +27,7 @@ const HOST_LABELS: [&str; 5] = [
 /// The one host that a volume can be used on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeHost {
-    /// The label of its node.
+    /// The node label that the volume's affinity names.
     pub label: String,
     /// The value of that label.
     pub name: String,
@@ -46,7 +43,7 @@ pub enum NodeLookup {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFacts {
     pub zone: Option<String>,
-    /// Whether it has the taint [`OUT_OF_SERVICE`].
+    /// Whether the node has the taint [`OUT_OF_SERVICE`].
     pub out_of_service: bool,
     /// The memory for pods, as a Kubernetes quantity.
     pub allocatable_memory: Option<String>,
@@ -64,10 +61,10 @@ impl NodeFacts {
     }
 }
 
-/// The only host on which a volume can be used; `None` if it can be used on others.
-pub fn pinned_host(volume: &PersistentVolume) -> Option<VolumeHost> {
+/// The only host on which a volume can be used; `None` if the volume is not tied to one host.
+fn pinned_host(volume: &PersistentVolume) -> Option<VolumeHost> {
     let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    // Terms are alternatives. One that names no host allows others.
+    // The terms are alternatives, so all of them must name the same single host.
     let mut hosts = terms.iter().map(|term| {
         let names_host =
             |one: &&NodeSelectorRequirement| HOST_LABELS.contains(&one.key.as_str()) && one.operator == "In";
@@ -90,8 +87,8 @@ impl Calls {
         }
     }
 
-    /// Finds the node with this host label, whose value need not be the node's name. It is `Missing` only if no node
-    /// has the label and no node has that name.
+    /// Finds the node with this host label, whose value need not be the node's name. It is `Missing` only if
+    /// no node has the label and no node has that name.
     pub async fn get_node_by_host(&self, host: &VolumeHost) -> NodeLookup {
         let VolumeHost { label, name: host } = host;
         let params = ListParams {
@@ -100,7 +97,7 @@ impl Calls {
             ..ListParams::default()
         };
         let api = Api::<Node>::all(self.client().clone());
-        match self.run("list nodes", api.list(&params)).await.map(|list| list.items) {
+        match self.send("list nodes", api.list(&params)).await.map(|list| list.items) {
             Ok(nodes) => match nodes.as_slice() {
                 [node] => NodeLookup::Known(NodeFacts::of(node)),
                 [] if self.get_node(host).await == NodeLookup::Missing => NodeLookup::Missing,
@@ -113,26 +110,22 @@ impl Calls {
         }
     }
 
-    /// The only host on which a volume can be used; `None` if it can be used on others, or if that is unknown.
+    /// The only host on which a volume can be used; `None` if the volume is not tied to one host or cannot be
+    /// read.
     pub async fn get_volume_host(&self, name: &str) -> Option<VolumeHost> {
-        self.get_cluster_wide::<PersistentVolume>("get volume", name)
-            .await
-            .flatten()
-            .as_ref()
-            .and_then(pinned_host)
+        pinned_host(&self.get_cluster_wide("get volume", name).await??)
     }
 
     /// `None` if the read failed, `Some(None)` if there is no such object.
     async fn get_cluster_wide<K>(&self, call: &'static str, name: &str) -> Option<Option<K>>
     where
         K: Resource<DynamicType = (), Scope = kube::core::ClusterResourceScope>
-            + Metadata<Ty = ObjectMeta>
             + Clone
             + DeserializeOwned
             + std::fmt::Debug,
     {
         let api = Api::<K>::all(self.client().clone());
-        match self.run(call, api.get_opt(name)).await {
+        match self.send(call, api.get_opt(name)).await {
             Ok(found) => Some(found),
             Err(error) => {
                 tracing::debug!(call, name, error = error.message(), "cannot read a cluster-wide object");
@@ -145,30 +138,26 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::{NodeLookup, VolumeHost, pinned_host};
-    use crate::{
-        Calls,
-        mock::{Answer, api_server},
-    };
+    use crate::mock::{MockResponse, mock_calls};
     use k8s_openapi::api::core::v1::PersistentVolume;
     use serde_json::{Value, json};
-    use std::time::Duration;
 
-    async fn seen(answer: Answer) -> NodeLookup {
-        let (client, _) = api_server(move |_| answer.clone());
-        Calls::new(client, Duration::from_millis(50)).get_node("n").await
+    async fn lookup_by_name(answer: MockResponse) -> NodeLookup {
+        let (calls, _) = mock_calls(move |_| answer.clone());
+        calls.get_node("n").await
     }
 
     #[tokio::test(start_paused = true)]
     async fn k14_only_a_404_proves_that_a_node_is_missing() {
-        assert_eq!(seen(Answer::status(404, "NotFound")).await, NodeLookup::Missing);
+        assert_eq!(lookup_by_name(MockResponse::status(404, "NotFound")).await, NodeLookup::Missing);
         for code in [401, 403, 429, 500, 503] {
-            assert_eq!(seen(Answer::status(code, "X")).await, NodeLookup::Unknown, "{code}");
+            assert_eq!(lookup_by_name(MockResponse::status(code, "X")).await, NodeLookup::Unknown, "{code}");
         }
-        assert_eq!(seen(Answer::Silence).await, NodeLookup::Unknown);
+        assert_eq!(lookup_by_name(MockResponse::Silence).await, NodeLookup::Unknown);
         let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "a"}},
             "spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]},
             "status": {"allocatable": {"memory": "4Gi"}}});
-        let NodeLookup::Known(facts) = seen(Answer::Json(200, node)).await else { panic!() };
+        let NodeLookup::Known(facts) = lookup_by_name(MockResponse::Json(200, node)).await else { panic!() };
         assert!(facts.out_of_service && facts.zone.as_deref() == Some("a"));
     }
 
@@ -177,45 +166,41 @@ mod tests {
     }
 
     /// Looks up the host `h`, with these answers to the list and to the read by name.
-    async fn host_seen(list: Answer, by_name: Answer) -> NodeLookup {
-        let (client, log) =
-            api_server(
-                move |asked| {
-                    if asked.path == "/api/v1/nodes" { list.clone() } else { by_name.clone() }
-                },
-            );
-        let seen = Calls::new(client, Duration::from_millis(50))
-            .get_node_by_host(&host("kubernetes.io/hostname", "h"))
-            .await;
-        let asked = log.lock().unwrap()[0].clone();
-        assert!(asked.query.contains("kubernetes.io%2Fhostname%3Dh"), "{}", asked.query);
+    async fn lookup_by_host(list: MockResponse, by_name: MockResponse) -> NodeLookup {
+        let (calls, log) = mock_calls(move |request| match request.path.as_str() {
+            "/api/v1/nodes" => list.clone(),
+            _ => by_name.clone(),
+        });
+        let seen = calls.get_node_by_host(&host("kubernetes.io/hostname", "h")).await;
+        let request = log.lock().unwrap()[0].clone();
+        assert!(request.query.contains("kubernetes.io%2Fhostname%3Dh"), "{}", request.query);
         seen
     }
 
-    fn nodes(names: &[&str]) -> Answer {
+    fn nodes(names: &[&str]) -> MockResponse {
         let items: Vec<Value> = names
             .iter()
             .map(|name| json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": "h"}}}))
             .collect();
-        Answer::Json(200, json!({"kind": "NodeList", "apiVersion": "v1", "metadata": {}, "items": items}))
+        MockResponse::Json(
+            200,
+            json!({"kind": "NodeList", "apiVersion": "v1", "metadata": {}, "items": items}),
+        )
     }
 
     #[tokio::test(start_paused = true)]
     async fn k14_a_host_is_found_by_its_label_not_by_the_nodes_name() {
-        let missing = || Answer::status(404, "NotFound");
+        let missing = || MockResponse::status(404, "NotFound");
         let there = NodeLookup::Known(super::NodeFacts::default());
-        assert_eq!(host_seen(nodes(&["ip-10-0-0-7.internal"]), missing()).await, there);
-        assert_eq!(host_seen(nodes(&["a", "b"]), missing()).await, NodeLookup::Unknown, "whose is it");
-        assert_eq!(host_seen(nodes(&[]), missing()).await, NodeLookup::Missing);
-        let other = Answer::Json(200, json!({"metadata": {"name": "h"}}));
-        assert_eq!(
-            host_seen(nodes(&[]), other).await,
-            NodeLookup::Unknown,
-            "a node of that name lost its label"
-        );
-        assert_eq!(host_seen(nodes(&[]), Answer::status(403, "X")).await, NodeLookup::Unknown);
-        for refused in [Answer::status(403, "X"), Answer::status(503, "X"), Answer::Silence] {
-            assert_eq!(host_seen(refused, missing()).await, NodeLookup::Unknown);
+        assert_eq!(lookup_by_host(nodes(&["ip-10-0-0-7.internal"]), missing()).await, there);
+        assert_eq!(lookup_by_host(nodes(&["a", "b"]), missing()).await, NodeLookup::Unknown, "ambiguous");
+        assert_eq!(lookup_by_host(nodes(&[]), missing()).await, NodeLookup::Missing);
+        let unlabeled = MockResponse::Json(200, json!({"metadata": {"name": "h"}}));
+        assert_eq!(lookup_by_host(nodes(&[]), unlabeled).await, NodeLookup::Unknown);
+        assert_eq!(lookup_by_host(nodes(&[]), MockResponse::status(403, "X")).await, NodeLookup::Unknown);
+        for refused in [MockResponse::status(403, "X"), MockResponse::status(503, "X"), MockResponse::Silence]
+        {
+            assert_eq!(lookup_by_host(refused, missing()).await, NodeLookup::Unknown);
         }
     }
 
@@ -230,7 +215,7 @@ mod tests {
     fn k14_only_a_volume_that_cannot_leave_its_host_is_pinned() {
         let term = |key: &str, values: Value| json!({"matchExpressions": [{"key": key, "operator": "In", "values": values}]});
         let pinned = |values: Value| term("kubernetes.io/hostname", values);
-        let zone = json!({"matchExpressions": [{"key": "topology.kubernetes.io/zone", "operator": "In", "values": ["a"]}]});
+        let zone = term("topology.kubernetes.io/zone", json!(["a"]));
         for label in ["kubernetes.io/hostname", "topology.topolvm.io/node", "openebs.io/nodename"] {
             let local = volume(&json!([term(label, json!(["n1"]))]));
             assert_eq!(pinned_host(&local), Some(host(label, "n1")));

@@ -2,20 +2,21 @@
 
 use crate::labels::{ROLE_LABEL, Role};
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use std::net::IpAddr;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFacts {
     pub name: String,
-    /// The identity: a later pod may have the same name.
+    /// Identifies the pod, because a later pod may have the same name.
     pub uid: String,
     /// Empty until the pod has a network.
     pub addresses: Vec<IpAddr>,
     /// `None` until the pod is scheduled.
     pub node: Option<String>,
-    /// Whether it has a deletionTimestamp. Such a pod must not become the leader (K16).
+    /// Whether the pod has a deletionTimestamp. Such a pod must not become the leader (K16).
     pub terminating: bool,
-    /// Whether its phase is `Succeeded` or `Failed`. Another pod may already have its address.
+    /// Whether the phase is `Succeeded` or `Failed`. Another pod may already have this pod's address.
     pub finished: bool,
     /// The condition `Ready`; `None` if it is missing.
     pub ready: Option<bool>,
@@ -49,12 +50,7 @@ impl PodFacts {
             terminating: pod.metadata.deletion_timestamp.is_some(),
             finished: matches!(phase, Some("Succeeded" | "Failed")),
             ready,
-            role: pod
-                .metadata
-                .labels
-                .as_ref()
-                .and_then(|labels| labels.get(ROLE_LABEL))
-                .and_then(|role| Role::parse(role)),
+            role: pod.labels().get(ROLE_LABEL).and_then(|role| Role::parse(role)),
         })
     }
 }

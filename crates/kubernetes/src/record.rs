@@ -1,8 +1,9 @@
-//! Reads and writes the record, which is an annotation on the cluster's Lease (§2, K20).
+//! Reads and writes the record (leader, epoch and electorates), an annotation on the cluster's Lease (§2,
+//! K20).
 //!
-//! It changes only by compare-and-swap. Each write takes the [`Snapshot`] on which the decision to write was made, and
-//! fails if the Lease has another version by then. A request without an answer proves nothing. Only the operator
-//! creates a record.
+//! The record changes only by compare-and-swap. Each write takes the [`Snapshot`] on which the decision to
+//! write was based, and fails if the Lease has changed since. After a request without an answer, the caller
+//! must read the record to learn the outcome. Only the operator creates a record.
 
 use crate::{
     apply::FieldManager,
@@ -14,17 +15,16 @@ use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
 };
-use kube::api::PostParams;
 use std::{collections::BTreeMap, error::Error, sync::Arc};
 use thiserror::Error;
 
 /// The annotation that holds the record as JSON. The spec only mirrors parts of it.
 pub const RECORD_ANNOTATION: &str = "matriarch.dev/record";
 
-/// The annotation of a [`Placeholder`] (§2).
+/// The annotation that marks a Lease as a [`Placeholder`] (§2).
 pub const PLACEHOLDER_ANNOTATION: &str = "matriarch.dev/record-awaited";
 
-/// `spec.leaseDurationSeconds` in quorum mode: three renewals. The protocol does not read it there.
+/// `spec.leaseDurationSeconds` in quorum mode, where it is only informational. It spans three renewals.
 const DURATION_SECONDS: i32 = 30;
 
 /// One version of the record, and everything that a compare-and-swap on it needs.
@@ -33,7 +33,6 @@ pub struct Snapshot {
     record: Box<Record>,
     version: Version,
     lease_uid: String,
-    renewed_at: Option<Timestamp>,
     lease: Arc<Lease>,
 }
 
@@ -47,7 +46,7 @@ impl Snapshot {
         &self.version
     }
 
-    /// The object that the record is stored on.
+    /// The Lease that holds the record.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
@@ -55,15 +54,10 @@ impl Snapshot {
     pub fn lease_uid(&self) -> &str {
         &self.lease_uid
     }
-
-    /// The time of the last renewal by the writer's wall clock. It is for people; never compare it with another clock.
-    pub fn renewed_at(&self) -> Option<Timestamp> {
-        self.renewed_at
-    }
 }
 
-/// One version of the empty Lease that stands for a lost record until the record is restored. A restored record
-/// replaces exactly this version, so that a late request cannot overwrite a newer record.
+/// One version of the empty Lease that takes the place of a lost record until the record is restored. The
+/// restored record replaces exactly this version, so that a delayed request cannot overwrite a newer record.
 #[derive(Debug, Clone)]
 pub struct Placeholder {
     lease: Arc<Lease>,
@@ -74,11 +68,11 @@ pub struct Placeholder {
 pub enum RecordRead {
     /// The record at the time of the read.
     Known(Snapshot),
-    /// There is no Lease. This means that the leader is unknown, never that there is none.
+    /// There is no Lease. A leader may still be running, so this means that the leader is unknown.
     Missing,
     /// As [`RecordRead::Missing`], but the operator has created a placeholder in order to restore the record.
     Awaited(Placeholder),
-    /// There is a Lease that no member and no operator would have written.
+    /// The Lease has content that neither an agent nor the operator would have written.
     Tampered { why: String },
     /// The read failed.
     Unknown {
@@ -106,8 +100,8 @@ impl RecordRead {
         Self::Unknown { why: error_chain(error), denied: error.class() == ErrorClass::Denied }
     }
 
-    /// Converts this into the input of `ha::decide`. `confirmed_at` is the start of the request that read the Lease,
-    /// and `changed_at` the time at which this member first saw this version.
+    /// Converts this into the input of `ha::decide`. `confirmed_at` is the start of the request that read the
+    /// Lease, and `changed_at` the time at which this member first saw this version.
     pub fn view(&self, confirmed_at: Instant, changed_at: Instant) -> RecordView {
         match self {
             Self::Known(snapshot) => RecordView::Known {
@@ -129,11 +123,11 @@ impl RecordRead {
 pub enum Swapped {
     /// The record has the new content.
     Won(Snapshot),
-    /// The record does not have the new content. This is what a read after the refused write returned.
+    /// Another write came first. Contains the result of a read after the refused write.
     Lost(RecordRead),
     /// The API server refused the content as invalid (400, 422) and has written nothing.
     Refused { why: String },
-    /// The write has taken effect, has not, or still may. Read the record again before you decide anything.
+    /// The write may have taken effect, or may still do so. Read the record again before deciding anything.
     Unknown {
         why: String,
         /// The API server answered 401 or 403 (K11).
@@ -146,7 +140,7 @@ pub enum Swapped {
 pub enum Created {
     /// The record was written.
     Made(Snapshot),
-    /// There was a Lease already, and this is what it holds.
+    /// A Lease already existed, with this content.
     Existed(RecordRead),
 }
 
@@ -157,7 +151,7 @@ pub enum Tampering {
     NoAnnotation,
     #[error("the annotation {RECORD_ANNOTATION} is not a record")]
     Parse(#[source] serde_json::Error),
-    /// The spec differs from the annotation, so somebody has changed one of them.
+    /// The spec contradicts the annotation, so one of them was edited.
     #[error("spec.{field} is {spec:?} where the record says {record:?}")]
     Mirror { field: &'static str, spec: String, record: String },
     /// The Lease was deleted and created again with the old annotation.
@@ -177,7 +171,7 @@ pub struct RecordStore {
 }
 
 impl RecordStore {
-    /// `name` is that of the Lease, which is called like the cluster.
+    /// `name` is the name of the Lease, which equals that of the cluster.
     pub fn new(calls: Calls, namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { calls, namespace: namespace.into(), name: name.into() }
     }
@@ -191,8 +185,8 @@ impl RecordStore {
         }
     }
 
-    /// Creates the record of a cluster without data, if there is no Lease. **Only the operator may call this.** If
-    /// agents could, they would begin an empty database after the record was deleted.
+    /// Creates the record of a cluster without data, if there is no Lease. **Only the operator may call
+    /// this.** If agents could, they would initialize an empty database after the record was deleted.
     pub async fn create_uninitialised(
         &self,
         cluster_uid: &str,
@@ -201,13 +195,13 @@ impl RecordStore {
     ) -> Result<Created, CallError> {
         let lease = build_lease(self.metadata(labels, owner), &Record::uninitialised(cluster_uid))?;
         let api = self.calls.api::<Lease>(&self.namespace);
-        let made =
-            self.calls.run("create record", api.create(&post_params(FieldManager::OPERATOR), &lease)).await;
+        let params = FieldManager::OPERATOR.post_params();
+        let made = self.calls.send("create record", api.create(&params, &lease)).await;
         self.resolve_creation(made).await
     }
 
-    /// Creates the [`Placeholder`] of a lost record. Ask the members what they remember of the record only after that.
-    /// **Only the operator may call this.**
+    /// Creates the [`Placeholder`] of a lost record. It must exist before the members are asked what they
+    /// remember of the record. **Only the operator may call this.**
     pub async fn create_placeholder(
         &self,
         labels: BTreeMap<String, String>,
@@ -216,7 +210,8 @@ impl RecordStore {
         metadata.annotations = Some(BTreeMap::from([(PLACEHOLDER_ANNOTATION.to_owned(), "true".to_owned())]));
         let lease = Lease { metadata, spec: None };
         let api = self.calls.api::<Lease>(&self.namespace);
-        match self.calls.run("await record", api.create(&post_params(FieldManager::OPERATOR), &lease)).await {
+        match self.calls.send("await record", api.create(&FieldManager::OPERATOR.post_params(), &lease)).await
+        {
             Ok(lease) => Ok(RecordRead::of(lease)),
             Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(self.read().await),
             Err(error) => Err(error),
@@ -224,21 +219,21 @@ impl RecordStore {
     }
 
     /// Replaces the placeholder by the record that was rebuilt from the reports of *all* members, unless the
-    /// placeholder has changed. The members must have been asked after `placeholder` was read. **Only the operator may
-    /// call this.**
+    /// placeholder has changed. The members must have been asked after `placeholder` was read. **Only the
+    /// operator may call this.**
     pub async fn restore_record(
         &self,
         placeholder: &Placeholder,
         record: &Record,
     ) -> Result<Created, CallError> {
-        // The UID and resourceVersion in it are the precondition.
+        // The placeholder's UID and resourceVersion are the precondition of the write.
         let mut metadata = placeholder.lease.metadata.clone();
         metadata.managed_fields = None;
         metadata.annotations = None;
         let lease = build_lease(metadata, record)?;
         let api = self.calls.api::<Lease>(&self.namespace);
-        let params = post_params(FieldManager::OPERATOR);
-        let put = self.calls.run("put record back", api.replace(&self.name, &params, &lease)).await;
+        let params = FieldManager::OPERATOR.post_params();
+        let put = self.calls.send("put record back", api.replace(&self.name, &params, &lease)).await;
         self.resolve_creation(put).await
     }
 
@@ -252,7 +247,8 @@ impl RecordStore {
         }
     }
 
-    /// Turns the answer to a request that writes a whole new record into its result.
+    /// Interprets the answer to a request that creates or restores the record. After a conflict, reads the
+    /// Lease.
     async fn resolve_creation(&self, outcome: Result<Lease, CallError>) -> Result<Created, CallError> {
         match outcome {
             Ok(lease) => match RecordRead::of(lease) {
@@ -274,22 +270,24 @@ impl RecordStore {
         }
     }
 
-    /// Writes `record` if the Lease still has the version `on`. Adds the UID of the Lease to the record (K20).
+    /// Writes `record` if the Lease still has the version `on`. Adds the UID of the Lease to the record
+    /// (K20).
     pub async fn swap(&self, on: &Snapshot, record: &Record) -> Swapped {
         let mut wanted = record.clone();
         wanted.lease_uid = Some(on.lease_uid.clone());
         self.replace(on, &wanted).await
     }
 
-    /// Writes the same record with a newer `renewTime`. In asynchronous mode this renews the right to lead; in quorum
-    /// mode it only shows every 10 s that the leader lives. Like every compare-and-swap, it invalidates decisions made
-    /// on `on`.
+    /// Writes the same record with a newer `renewTime`. In asynchronous mode this renews the right to lead.
+    /// In quorum mode it is only a sign of life, every 10 s. Like every write, it makes other swaps on `on`
+    /// fail.
     pub async fn renew(&self, on: &Snapshot) -> Swapped {
         self.swap(on, &on.record).await
     }
 
-    /// Finds out by a read whether an earlier swap to `wanted`, whose outcome is unknown, has taken effect. `Lost` with
-    /// the version on which the swap was made means "not yet": the request may still arrive, until another swap wins.
+    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. If the result is
+    /// `Lost` with the version that the swap was based on, the request may still arrive, until another swap
+    /// wins.
     pub async fn resolve_swap(&self, wanted: &Record) -> Swapped {
         match self.read().await {
             RecordRead::Known(now) if has_same_content(&now.record, wanted) => Swapped::Won(now),
@@ -301,13 +299,13 @@ impl RecordStore {
     async fn replace(&self, on: &Snapshot, wanted: &Record) -> Swapped {
         let mut metadata = on.lease.metadata.clone();
         metadata.managed_fields = None;
-        let lease = match lease(metadata, wanted, Some(on), FieldManager::AGENT) {
+        let lease = match lease_with_record("swap record", metadata, wanted, Some(on)) {
             Ok(lease) => lease,
             Err(error) => return Swapped::Refused { why: error_chain(&error) },
         };
         let api = self.calls.api::<Lease>(&self.namespace);
-        let params = post_params(FieldManager::AGENT);
-        match self.calls.run("swap record", api.replace(&self.name, &params, &lease)).await {
+        let params = FieldManager::AGENT.post_params();
+        match self.calls.send("swap record", api.replace(&self.name, &params, &lease)).await {
             Ok(lease) => match RecordRead::of(lease) {
                 RecordRead::Known(snapshot) if has_same_content(&snapshot.record, wanted) => {
                     Swapped::Won(snapshot)
@@ -315,8 +313,8 @@ impl RecordStore {
                 other => Swapped::Lost(other),
             },
             Err(error) => match error.class() {
-                // The conflict may come from an earlier request of ours that took effect. The read also shows if the
-                // Lease is missing.
+                // The conflict may come from an earlier request of this agent that took effect. The read also
+                // shows whether the Lease is missing.
                 ErrorClass::Conflict | ErrorClass::NotFound | ErrorClass::AlreadyExists => {
                     self.resolve_swap(wanted).await
                 }
@@ -335,10 +333,6 @@ fn has_same_content(current: &Record, wanted: &Record) -> bool {
     *current == Record { lease_uid: uid, ..wanted.clone() }
 }
 
-fn post_params(manager: FieldManager) -> PostParams {
-    PostParams { field_manager: Some(manager.as_str().to_owned()), ..PostParams::default() }
-}
-
 fn lease_transitions(record: &Record) -> i32 {
     i32::try_from(record.epoch.0).unwrap_or(i32::MAX)
 }
@@ -347,19 +341,18 @@ fn holder_identity(record: &Record) -> Option<&str> {
     record.leader.as_ref().map(|leader| leader.name.0.as_str())
 }
 
-/// Builds a new Lease that holds this record, mirrored in its spec (K20). It leaves out the UID of the Lease, which is
-/// unknown until the Lease exists.
+/// Builds a new Lease that holds this record, mirrored in its spec (K20). It leaves out the UID of the Lease,
+/// which is unknown until the Lease exists.
 pub fn build_lease(metadata: ObjectMeta, record: &Record) -> Result<Lease, CallError> {
-    lease(metadata, &Record { lease_uid: None, ..record.clone() }, None, FieldManager::OPERATOR)
+    lease_with_record("create record", metadata, &Record { lease_uid: None, ..record.clone() }, None)
 }
 
-fn lease(
+fn lease_with_record(
+    call: &'static str,
     mut metadata: ObjectMeta,
     record: &Record,
     on: Option<&Snapshot>,
-    manager: FieldManager,
 ) -> Result<Lease, CallError> {
-    let call = if manager == FieldManager::OPERATOR { "create record" } else { "swap record" };
     let text = serde_json::to_string(record)
         .map_err(|source| CallError::Api { call, source: Box::new(kube::Error::SerdeError(source)) })?;
     metadata.annotations.get_or_insert_default().insert(RECORD_ANNOTATION.to_owned(), text);
@@ -406,13 +399,7 @@ fn parse_lease(lease: Lease) -> Result<Snapshot, Tampering> {
         let (spec, record) = (found.to_string(), wanted.to_string());
         return Err(Tampering::Mirror { field: "leaseTransitions", spec, record });
     }
-    Ok(Snapshot {
-        record: Box::new(record),
-        version: Version(version),
-        lease_uid,
-        renewed_at: spec.renew_time.map(|time| time.0),
-        lease: Arc::new(lease),
-    })
+    Ok(Snapshot { record: Box::new(record), version: Version(version), lease_uid, lease: Arc::new(lease) })
 }
 
 fn error_chain(error: &dyn Error) -> String {

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde_json::json;
 
 impl Calls {
-    /// Applies `status` to the status subresource of `object`. `status` must have all fields that this manager owns,
-    /// because server-side apply removes those that are left out. If `object` has a UID, it is a precondition: for
-    /// another object of that name, the call fails with an error that names the field `metadata.uid`
-    /// ([`CallError::names_field`]).
+    /// Applies `status` to the status subresource of `object`. `status` must have all fields that this
+    /// manager owns, because server-side apply removes those that are left out. If `object` has a UID, it is
+    /// a precondition: for another object of that name, the call fails with an error that names the field
+    /// `metadata.uid` ([`CallError::names_field`]).
     pub async fn apply_status<K: Object>(
         &self,
         manager: FieldManager,
@@ -33,10 +33,11 @@ impl Calls {
         });
         let params = PatchParams::apply(manager.as_str()).force();
         let api = self.api::<K>(&namespace);
-        self.run(CALL, api.patch_status(&name, &params, &Patch::Apply(&body))).await
+        self.send(CALL, api.patch_status(&name, &params, &Patch::Apply(&body))).await
     }
 
-    /// Removes a field of the status, whichever manager owns it. Fails if `object` has changed since it was read.
+    /// Removes a field of the status, whichever manager owns it. Fails if `object` has changed since it was
+    /// read.
     pub async fn remove_status_field<K: Object>(
         &self,
         manager: FieldManager,
@@ -48,24 +49,22 @@ impl Calls {
         let body =
             json!({"metadata": {"resourceVersion": object.meta().resource_version}, "status": {field: null}});
         let (api, params) = (self.api::<K>(&namespace), PatchParams::apply(manager.as_str()));
-        self.run(CALL, api.patch_status(&name, &params, &Patch::Merge(&body))).await
+        self.send(CALL, api.patch_status(&name, &params, &Patch::Merge(&body))).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::{
-        Calls, FieldManager,
-        mock::{Answer, api_server},
+        FieldManager,
+        mock::{MockResponse, mock_calls},
     };
     use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
     use serde_json::json;
-    use std::time::Duration;
 
     #[tokio::test]
     async fn a_status_goes_to_its_subresource_with_its_owner_and_uid() {
-        let (client, log) = api_server(|asked| Answer::Json(200, asked.body.clone()));
-        let calls = Calls::new(client, Duration::from_secs(1));
+        let (calls, log) = mock_calls(|request| MockResponse::Json(200, request.body.clone()));
         let metadata = ObjectMeta {
             name: Some("pg".into()),
             namespace: Some("shop".into()),
@@ -74,9 +73,9 @@ mod tests {
         };
         let pod = Pod { metadata, ..Pod::default() };
         calls.apply_status(FieldManager::AGENT_STATUS, &pod, &json!({"phase": "Running"})).await.unwrap();
-        let asked = log.lock().unwrap().pop().unwrap();
-        assert_eq!(asked.path, "/api/v1/namespaces/shop/pods/pg/status");
-        assert!(asked.query.contains("fieldManager=matriarch.dev%2Fagent-status"), "{}", asked.query);
-        assert_eq!(asked.body["metadata"], json!({"name": "pg", "namespace": "shop", "uid": "u"}));
+        let request = log.lock().unwrap().pop().unwrap();
+        assert_eq!(request.path, "/api/v1/namespaces/shop/pods/pg/status");
+        assert!(request.query.contains("fieldManager=matriarch.dev%2Fagent-status"), "{}", request.query);
+        assert_eq!(request.body["metadata"], json!({"name": "pg", "namespace": "shop", "uid": "u"}));
     }
 }

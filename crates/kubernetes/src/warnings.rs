@@ -1,16 +1,16 @@
-//! Reads Kubernetes' warning Events, such as why it cannot create a pod or mount its volumes.
+//! Reads warning Events, which explain for example why Kubernetes cannot create a pod or mount its volumes.
 
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
 use k8s_openapi::api::events::v1::Event;
-use kube::{Api, api::ListParams};
+use kube::api::ListParams;
 
 use crate::call::{CallError, Calls};
 
 impl Calls {
-    /// Returns the last time and the text of each warning with one of these reasons about the object with this UID,
-    /// newest first.
+    /// Returns the last time and the text of each warning with one of these reasons about the object with
+    /// this UID, newest first.
     pub async fn warnings_about(
         &self,
         namespace: &str,
@@ -18,8 +18,8 @@ impl Calls {
         reasons: &[&str],
     ) -> Result<Vec<(Timestamp, String)>, CallError> {
         let params = ListParams::default().fields(&format!("regarding.uid={uid},type=Warning"));
-        let api = Api::<Event>::namespaced(self.client().clone(), namespace);
-        let events = self.run("list events", api.list(&params)).await?.items.into_iter();
+        let api = self.api::<Event>(namespace);
+        let events = self.send("list events", api.list(&params)).await?.items.into_iter();
         let wanted =
             events.filter(|event| event.reason.as_deref().is_some_and(|reason| reasons.contains(&reason)));
         let mut warnings: Vec<_> =
@@ -29,7 +29,7 @@ impl Calls {
     }
 }
 
-/// The controllers of Kubernetes and the kubelet still write the deprecated field.
+/// When the Event last occurred. Kubernetes' controllers and the kubelet still use the deprecated timestamp.
 fn last_seen(event: &Event) -> Option<Timestamp> {
     let of_series = event.series.as_ref().map(|series| series.last_observed_time.0);
     let deprecated = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
@@ -38,14 +38,9 @@ fn last_seen(event: &Event) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use serde_json::json;
 
-    use crate::{
-        Calls,
-        mock::{Answer, api_server},
-    };
+    use crate::mock::{MockResponse, mock_calls};
 
     #[tokio::test]
     async fn the_newest_warning_with_a_wanted_reason_comes_first() {
@@ -57,10 +52,9 @@ mod tests {
             [event("FailedMount", "old", 1), event("FailedMount", "new", 3), event("Unhealthy", "other", 4)];
         let list =
             json!({"kind": "EventList", "apiVersion": "events.k8s.io/v1", "metadata": {}, "items": items});
-        let (client, log) = api_server(move |_| Answer::Json(200, list.clone()));
-        let calls = Calls::new(client, Duration::from_secs(1));
-        let told = calls.warnings_about("shop", "uid-0", &["FailedMount"]).await.unwrap();
-        assert_eq!(told.iter().map(|(_, note)| note.as_str()).collect::<Vec<_>>(), ["new", "old"]);
+        let (calls, log) = mock_calls(move |_| MockResponse::Json(200, list.clone()));
+        let warnings = calls.warnings_about("shop", "uid-0", &["FailedMount"]).await.unwrap();
+        assert_eq!(warnings.iter().map(|(_, note)| note.as_str()).collect::<Vec<_>>(), ["new", "old"]);
         let query = log.lock().unwrap()[0].query.clone();
         assert!(query.contains("regarding.uid%3Duid-0") && query.contains("type%3DWarning"), "{query}");
     }

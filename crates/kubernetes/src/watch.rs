@@ -1,13 +1,15 @@
-//! Watches one object by its name, or objects by their labels, and knows how old its state is (K17).
+//! Watches one object by name, or objects by labels, and tracks how old the known state is (K17).
 //!
-//! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member has one watch for
-//! each object. A watch is silent both when nothing changes and when the network is down. To tell the two apart, the
-//! API server is asked to end each watch after `period`, and the state has the time of the last contact.
+//! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
+//! one watch for each object. A watch is silent both when nothing changes and when the network is down. To
+//! tell the two apart, the client asks the API server to end each watch after `period`, and records the time
+//! of the last contact.
 //!
-//! An object is `Missing` only after a complete list or a deletion event, never after an error or the end of a watch.
+//! An object is `Missing` only after a complete list or a deletion event, never after an error or the end of
+//! a watch.
 
 use crate::{
-    call::{Calls, Object, bounded},
+    call::{Object, bounded},
     clock::boottime,
 };
 use futures::{StreamExt, TryStreamExt};
@@ -25,7 +27,8 @@ pub const PERIOD: Duration = Duration::from_secs(15);
 /// A connection counts as dead if it is silent for this much longer than the watch should last.
 const GRACE: Duration = Duration::from_secs(3);
 
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
@@ -49,7 +52,7 @@ pub struct WatchState<K> {
     pub objects: Option<Arc<BTreeMap<String, Arc<K>>>>,
     /// The time of the last successful answer on this watch.
     pub last_contact: Option<Instant>,
-    /// The error that occurred since then, if any.
+    /// The error that occurred since the last contact, if any.
     pub problem: Option<Arc<str>>,
 }
 
@@ -66,11 +69,6 @@ impl<K> WatchState<K> {
             Some(None) => Lookup::Missing,
             None => Lookup::Unknown,
         }
-    }
-
-    /// The age of this state at `now`; `None` if there was no answer yet.
-    pub fn age(&self, now: Instant) -> Option<Duration> {
-        self.last_contact.map(|contact| now.since(contact))
     }
 }
 
@@ -92,9 +90,8 @@ impl<K: Object> Watch<K> {
     /// ([`crate::client::Clients::watches`]).
     pub fn start(client: Client, namespace: &str, selection: Selection, period: Duration) -> Self {
         let (sender, seen) = watch::channel(WatchState::default());
-        let api = Api::namespaced(client.clone(), namespace);
-        let calls = Calls::new(client, period.min(PERIOD));
-        let task = tokio::spawn(run_watch(api, calls, selection, period, sender));
+        let api = Api::namespaced(client, namespace);
+        let task = tokio::spawn(run_watch(api, selection, period, sender));
         Self { seen, task }
     }
 
@@ -103,16 +100,12 @@ impl<K: Object> Watch<K> {
         Self::start(client, namespace, Selection::Name(name.to_owned()), PERIOD)
     }
 
-    /// Watches the objects that a label selector matches, with the default [`PERIOD`].
-    pub fn labelled(client: Client, namespace: &str, labels: &str) -> Self {
-        Self::start(client, namespace, Selection::Labels(labels.to_owned()), PERIOD)
-    }
-
     pub fn state(&self) -> WatchState<K> {
         self.seen.borrow().clone()
     }
 
-    /// A receiver that is notified when an object or the error changes, but not of every contact.
+    /// Returns a receiver that is notified when an object or the error changes, but not when only
+    /// `last_contact` does.
     pub fn subscribe(&self) -> watch::Receiver<WatchState<K>> {
         self.seen.clone()
     }
@@ -127,27 +120,26 @@ impl<K: Object> Watch<K> {
 
 async fn run_watch<K: Object>(
     api: Api<K>,
-    calls: Calls,
     selection: Selection,
     period: Duration,
     sender: watch::Sender<WatchState<K>>,
 ) {
     let mut version = None;
-    let mut pause = BACKOFF.0;
+    let mut pause = MIN_BACKOFF;
     while !sender.is_closed() {
         let started = tokio::time::Instant::now();
         let following = version.is_some();
-        let turn = match version.take() {
-            None => list_objects(&api, &calls, &selection, &sender).await,
+        let outcome = match version.take() {
+            None => list_objects(&api, &selection, period.min(PERIOD), &sender).await,
             Some(from) => receive_events(&api, &selection, period, from, &sender).await,
         };
-        match turn {
+        match outcome {
             Ok(next) => {
-                version = next;
-                pause = BACKOFF.0;
-                // Without this pause, a server that ends every watch at once would get requests without end.
-                if following && started.elapsed() < BACKOFF.0 {
-                    tokio::time::sleep(BACKOFF.0).await;
+                version = Some(next);
+                pause = MIN_BACKOFF;
+                // Avoid a busy loop if the server ends every watch at once.
+                if following && started.elapsed() < MIN_BACKOFF {
+                    tokio::time::sleep(MIN_BACKOFF).await;
                 }
             }
             Err(failure) => {
@@ -158,7 +150,7 @@ async fn run_watch<K: Object>(
                 });
                 version = failure.resume;
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF.1);
+                pause = (pause * 2).min(MAX_BACKOFF);
             }
         }
     }
@@ -176,18 +168,19 @@ impl WatchFailure {
     }
 }
 
+/// Replaces the state with a complete list, and returns the resourceVersion to watch from.
 async fn list_objects<K: Object>(
     api: &Api<K>,
-    calls: &Calls,
     selection: &Selection,
+    timeout: Duration,
     sender: &watch::Sender<WatchState<K>>,
-) -> Result<Option<String>, WatchFailure> {
+) -> Result<String, WatchFailure> {
     let params = match selection {
         Selection::Name(name) => ListParams::default().fields(&format!("metadata.name={name}")),
         Selection::Labels(labels) => ListParams::default().labels(labels),
     };
-    let asked = boottime();
-    let list = bounded("list", calls.bound(), api.list(&params))
+    let started = boottime();
+    let list = bounded("list", timeout, api.list(&params))
         .await
         .map_err(|error| WatchFailure::new(&error.message(), None))?;
     let version = list.metadata.resource_version.clone();
@@ -197,21 +190,21 @@ async fn list_objects<K: Object>(
         .filter_map(|object| Some((object.meta().name.clone()?, Arc::new(object))))
         .collect();
     sender.send_modify(|seen| {
-        *seen = WatchState { objects: Some(Arc::new(objects)), last_contact: Some(asked), problem: None };
+        *seen = WatchState { objects: Some(Arc::new(objects)), last_contact: Some(started), problem: None };
     });
     version
         .filter(|version| !version.is_empty())
-        .map(Some)
         .ok_or_else(|| WatchFailure::new("a list without a version", None))
 }
 
+/// Applies events until the server ends the watch, and returns the resourceVersion to resume from.
 async fn receive_events<K: Object>(
     api: &Api<K>,
     selection: &Selection,
     period: Duration,
     mut version: String,
     sender: &watch::Sender<WatchState<K>>,
-) -> Result<Option<String>, WatchFailure> {
+) -> Result<String, WatchFailure> {
     let params = WatchParams::default().timeout(u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1));
     let params = match selection {
         Selection::Name(name) => params.fields(&format!("metadata.name={name}")),
@@ -226,7 +219,7 @@ async fn receive_events<K: Object>(
     loop {
         let event = match tokio::time::timeout(limit, stream.next()).await {
             Err(_) => return Err(WatchFailure::new("the watch fell silent", Some(version))),
-            Ok(None) => return Ok(Some(version)),
+            Ok(None) => return Ok(version),
             Ok(Some(Err(error))) => {
                 // 410: the server no longer has the events since this version.
                 let gone = matches!(&error, kube::Error::Api(status) if status.code == 410);
@@ -275,7 +268,7 @@ fn record_contact<K>(sender: &watch::Sender<WatchState<K>>) {
 #[cfg(test)]
 mod tests {
     use super::{Lookup, Selection, Watch};
-    use crate::mock::{Answer, Asked, api_server};
+    use crate::mock::{MockRequest, MockResponse, api_server};
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::{Value, json};
     use std::time::Duration;
@@ -285,22 +278,22 @@ mod tests {
                "metadata": {"name": "pg", "namespace": "shop", "uid": "u", "resourceVersion": version.to_string()}})
     }
 
-    fn list(version: u32, items: &[Value]) -> Answer {
-        Answer::Json(
+    fn list(version: u32, items: &[Value]) -> MockResponse {
+        MockResponse::Json(
             200,
             json!({"apiVersion": "v1", "kind": "ConfigMapList",
             "metadata": {"resourceVersion": version.to_string()}, "items": items}),
         )
     }
 
-    fn events(events: &[(&str, Value)]) -> Answer {
+    fn events(events: &[(&str, Value)]) -> MockResponse {
         let lines =
             events.iter().map(|(kind, object)| json!({"type": kind, "object": object}).to_string() + "\n");
-        Answer::Text(200, lines.collect())
+        MockResponse::Text(200, lines.collect())
     }
 
-    fn watched(asked: &Asked) -> bool {
-        asked.query.contains("watch=true")
+    fn is_watch(request: &MockRequest) -> bool {
+        request.query.contains("watch=true")
     }
 
     async fn until(watch: &Watch<ConfigMap>, wanted: impl Fn(&Lookup<ConfigMap>) -> bool) {
@@ -309,55 +302,54 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(60), found).await.unwrap().unwrap();
     }
 
-    fn says(value: &'static str) -> impl Fn(&Lookup<ConfigMap>) -> bool {
+    fn has_value(value: &'static str) -> impl Fn(&Lookup<ConfigMap>) -> bool {
         move |lookup| matches!(lookup, Lookup::Known(map) if map.data.as_ref().unwrap()["k"] == value)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_lists_follows_and_resumes_by_name() {
-        let (client, log) = api_server(|asked| {
-            if !watched(asked) {
+        let (client, log) = api_server(|request| {
+            if !is_watch(request) {
                 list(1, &[map(1, "a")])
-            } else if asked.query.contains("resourceVersion=1") {
+            } else if request.query.contains("resourceVersion=1") {
                 events(&[("MODIFIED", map(2, "b"))])
-            } else if asked.query.contains("resourceVersion=2") {
+            } else if request.query.contains("resourceVersion=2") {
                 events(&[("DELETED", map(3, "b"))])
             } else {
-                Answer::Silence
+                MockResponse::Silence
             }
         });
         let watch = Watch::<ConfigMap>::named(client, "shop", "pg");
         assert_eq!(watch.state().lookup("pg"), Lookup::Unknown);
-        until(&watch, says("b")).await;
+        until(&watch, has_value("b")).await;
         until(&watch, |lookup| *lookup == Lookup::Missing).await;
         assert!(watch.state().last_contact.is_some());
-        let asked = log.lock().unwrap();
-        assert!(asked.iter().all(|asked| asked.query.contains("fieldSelector=metadata.name%3Dpg")), "K17");
-        assert_eq!(
-            asked.iter().filter(|asked| !watched(asked)).count(),
-            1,
-            "a clean end does not list again"
+        let requests = log.lock().unwrap();
+        assert!(
+            requests.iter().all(|request| request.query.contains("fieldSelector=metadata.name%3Dpg")),
+            "K17"
         );
+        let lists = requests.iter().filter(|request| !is_watch(request)).count();
+        assert_eq!(lists, 1, "a clean end does not list again");
     }
 
     /// An error is reported as a problem, never as a missing object.
     #[tokio::test(start_paused = true)]
     async fn errors_keep_the_last_state_and_say_what_is_wrong() {
-        let (client, _) = api_server(|asked| {
-            if watched(asked) { Answer::status(403, "Forbidden") } else { list(1, &[map(1, "a")]) }
+        let (client, _) = api_server(|request| {
+            if is_watch(request) { MockResponse::status(403, "Forbidden") } else { list(1, &[map(1, "a")]) }
         });
         let watch = Watch::<ConfigMap>::named(client, "shop", "pg");
         let mut seen = watch.subscribe();
         seen.wait_for(|seen| seen.problem.is_some()).await.unwrap();
-        assert!(says("a")(&watch.state().lookup("pg")));
+        assert!(has_value("a")(&watch.state().lookup("pg")));
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_expired_version_lists_again() {
-        let (client, _) = api_server(|asked| {
-            if !watched(asked) {
-                let newer = asked.query.contains("limit");
-                assert!(!newer);
+        let (client, _) = api_server(|request| {
+            if !is_watch(request) {
+                assert!(!request.query.contains("limit"));
                 return list(5, &[map(5, "new")]);
             }
             events(&[(
@@ -366,19 +358,15 @@ mod tests {
                 "code": 410, "reason": "Expired", "message": "too old"}),
             )])
         });
-        let watch = Watch::<ConfigMap>::start(
-            client,
-            "shop",
-            Selection::Labels("a=b".into()),
-            Duration::from_secs(5),
-        );
+        let selection = Selection::Labels("a=b".into());
+        let watch = Watch::<ConfigMap>::start(client, "shop", selection, Duration::from_secs(5));
         assert!(watch.wait_for_first_list(Duration::from_secs(5)).await.is_some());
-        until(&watch, says("new")).await;
+        until(&watch, has_value("new")).await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn silence_is_unknown() {
-        let (client, _) = api_server(|_| Answer::Silence);
+        let (client, _) = api_server(|_| MockResponse::Silence);
         let watch = Watch::<ConfigMap>::named(client, "shop", "pg");
         assert!(watch.wait_for_first_list(Duration::from_secs(120)).await.is_none());
         assert_eq!(watch.state().lookup("pg"), Lookup::Unknown);

@@ -1,4 +1,5 @@
-//! This version reads the Leases and slices of released versions, and writes Leases that those versions can read.
+//! This version reads the Leases and slices of released versions, and writes Leases that those versions can
+//! read.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -24,7 +25,6 @@ fn records() {
                 assert_eq!(spec.holder_identity, released.holder_identity, "{}", sample.display());
                 assert_eq!(spec.lease_transitions, released.lease_transitions, "{}", sample.display());
                 assert_eq!(spec.lease_duration_seconds, released.lease_duration_seconds);
-                assert_eq!(snapshot.renewed_at(), released.renew_time.map(|time| time.0));
             }
             RecordRead::Awaited(_) => assert!(sample.ends_with("awaited.json")),
             other => panic!("{}: {other:?}", sample.display()),

@@ -1,8 +1,8 @@
 //! Clients that report each request to an observer and read their credentials again after a 401 (K11).
 //!
-//! The caller gets the 401 and decides what it means; only later requests use the new credentials. Not every 401 causes
-//! a renewal: the next one requires an answer other than 401, a failed renewal, or that [`MIN_TIME_BETWEEN_RENEWALS`]
-//! has passed.
+//! The caller still gets the 401 and decides what it means. Only later requests use the new credentials. If
+//! those are refused too, the next renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. A renewal that failed is
+//! repeated at the next 401.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use tokio::time::Instant;
 
 use super::{ClientError, Clients};
 
-/// Time between two renewals while the API server refuses all credentials. They are read again even then, because new
-/// ones may be written only after the first refusal.
+/// Limits renewals while the API server keeps answering 401. Renewals must continue even then, because valid
+/// credentials may be written to disk only later.
 const MIN_TIME_BETWEEN_RENEWALS: Duration = Duration::from_secs(10);
 
-/// Builds clients with credentials that were just read.
+/// Reads the credentials again and builds new clients with them.
 pub(super) type Renew = Box<dyn Fn() -> BoxFuture<'static, Result<Clients, ClientError>> + Send + Sync>;
 
-/// A request as metrics count it. Each field has a small set of values.
+/// A request as metrics count it. Each field has few possible values, to limit the number of time series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ApiRequest {
     /// The verb as in RBAC rules: `get`, `list`, `watch`, `create`, `update`, `patch` or `delete`.
@@ -33,25 +33,24 @@ pub struct ApiRequest {
 }
 
 pub trait RequestObserver: Send + Sync {
-    /// Called after each request.
     fn request_ended(&self, request: ApiRequest);
-    /// Called with true when the API server refuses even renewed credentials, and with false when it accepts them
-    /// again.
+    /// Called with true when the API server refuses even renewed credentials, and with false when it accepts
+    /// them again.
     fn credentials_refused(&self, refused: bool);
 }
 
 struct RefreshingClients {
-    state: Mutex<State>,
+    state: Mutex<CredentialState>,
     renew: Renew,
     observer: Arc<dyn RequestObserver>,
 }
 
-struct State {
+struct CredentialState {
     clients: Clients,
     /// The number of renewals. A late 401 for older credentials must not renew the newer ones.
     generation: u64,
     renewing: bool,
-    /// The time of the last renewal if the API server has not accepted the credentials since.
+    /// When the credentials were last renewed. Cleared as soon as the API server accepts them.
     renewed: Option<Instant>,
     /// Whether the observer was told that the credentials are refused.
     refused: bool,
@@ -63,13 +62,19 @@ pub(super) fn refreshing_clients(
     observer: Arc<dyn RequestObserver>,
 ) -> Clients {
     let namespace = clients.namespace.clone();
-    let state = Mutex::new(State { clients, generation: 0, renewing: false, renewed: None, refused: false });
-    let identity = Arc::new(RefreshingClients { state, renew, observer });
+    let state = Mutex::new(CredentialState {
+        clients,
+        generation: 0,
+        renewing: false,
+        renewed: None,
+        refused: false,
+    });
+    let shared = Arc::new(RefreshingClients { state, renew, observer });
     let client = |watches: bool| {
-        let identity = Arc::clone(&identity);
+        let shared = Arc::clone(&shared);
         let service = tower::service_fn(move |request| {
-            let identity = Arc::clone(&identity);
-            async move { identity.send(watches, request).await }
+            let shared = Arc::clone(&shared);
+            async move { shared.send(watches, request).await }
         });
         kube::Client::new(service, namespace.clone())
     };
@@ -122,7 +127,7 @@ impl RefreshingClients {
             }
             state.renewing = true;
         }
-        // If the caller abandons its request meanwhile, nothing is renewed, and the guard lets the next 401 try again.
+        // The caller may drop this future during the renewal. The guard then lets the next 401 try again.
         let renewing = RenewalGuard(self);
         let renewed = (self.renew)().await;
         drop(renewing);
@@ -142,12 +147,12 @@ impl RefreshingClients {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, CredentialState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Marks the renewal as ended when it is dropped, also if its future was dropped half-way.
+/// Clears `renewing` when dropped.
 struct RenewalGuard<'a>(&'a RefreshingClients);
 
 impl Drop for RenewalGuard<'_> {
@@ -186,14 +191,14 @@ const RESOURCES: [&str; 17] = [
 
 fn verb_and_resource(method: &Method, uri: &http::Uri) -> (&'static str, &'static str) {
     let mut parts = uri.path().split('/').skip(1);
-    // /api/v1/… and /apis/<group>/<version>/…
+    // Skip the version in `/api/v1/…`, or the group and the version in `/apis/<group>/<version>/…`.
     let prefix = if parts.next() == Some("api") { 1 } else { 2 };
     let mut parts = parts.skip(prefix).peekable();
     if parts.peek() == Some(&"namespaces") {
         parts.nth(1);
     }
-    let named = parts.next();
-    let resource = RESOURCES.into_iter().find(|known| named == Some(*known)).unwrap_or("other");
+    let plural = parts.next();
+    let resource = RESOURCES.into_iter().find(|known| plural == Some(*known)).unwrap_or("other");
     let named = parts.next().is_some();
     let query = uri.query().unwrap_or_default();
     let verb = match *method {
@@ -215,14 +220,14 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Seen {
-        asked: Mutex<Vec<ApiRequest>>,
+    struct RecordingObserver {
+        requests: Mutex<Vec<ApiRequest>>,
         refused: Mutex<Vec<bool>>,
     }
 
-    impl RequestObserver for Seen {
+    impl RequestObserver for RecordingObserver {
         fn request_ended(&self, request: ApiRequest) {
-            self.asked.lock().unwrap().push(request);
+            self.requests.lock().unwrap().push(request);
         }
 
         fn credentials_refused(&self, refused: bool) {
@@ -230,6 +235,7 @@ mod tests {
         }
     }
 
+    /// Clients whose requests all get the current value of `code` as their status.
     fn answering(code: &Arc<AtomicU16>) -> Clients {
         let client = || {
             let code = Arc::clone(code);
@@ -246,6 +252,11 @@ mod tests {
         Clients { calls: client(), watches: client(), namespace: "shop".into() }
     }
 
+    async fn get_pod_status(clients: &Clients) -> u16 {
+        let request = Request::get("/api/v1/namespaces/shop/pods/pg-0").body(Body::empty()).unwrap();
+        clients.calls.send(request).await.unwrap().status().as_u16()
+    }
+
     #[tokio::test]
     async fn k11_credentials_are_renewed_once_before_a_refusal_is_reported() {
         let (old, new) = (Arc::new(AtomicU16::new(401)), Arc::new(AtomicU16::new(200)));
@@ -256,28 +267,21 @@ mod tests {
             let clients = answering(&code);
             Box::pin(async move { Ok(clients) })
         });
-        let seen = Arc::new(Seen::default());
-        let clients = refreshing_clients(answering(&old), renew, seen.clone());
-        let ask = async || {
-            let request = Request::get("/api/v1/namespaces/shop/pods/pg-0").body(Body::empty()).unwrap();
-            clients.calls.send(request).await.unwrap().status().as_u16()
-        };
-        assert_eq!(
-            (ask().await, ask().await),
-            (401, 200),
-            "the answer is handed on, the next has the new identity"
-        );
+        let observer = Arc::new(RecordingObserver::default());
+        let clients = refreshing_clients(answering(&old), renew, observer.clone());
+        let ask = || get_pod_status(&clients);
+        assert_eq!((ask().await, ask().await), (401, 200), "only the next request has the new credentials");
         new.store(401, Ordering::Relaxed);
         for _ in 0..5 {
             assert_eq!(ask().await, 401);
         }
-        assert_eq!(renewals.load(Ordering::Relaxed), 2, "once per time that it was accepted");
+        assert_eq!(renewals.load(Ordering::Relaxed), 2, "only one renewal after each accepted request");
         new.store(404, Ordering::Relaxed);
         ask().await;
-        assert_eq!(*seen.refused.lock().unwrap(), [true, false]);
-        let asked = seen.asked.lock().unwrap();
-        assert_eq!(asked.len(), 8);
-        assert_eq!(asked[1], ApiRequest { verb: "get", resource: "pods", status: Some(200) });
+        assert_eq!(*observer.refused.lock().unwrap(), [true, false]);
+        let requests = observer.requests.lock().unwrap();
+        assert_eq!(requests.len(), 8);
+        assert_eq!(requests[1], ApiRequest { verb: "get", resource: "pods", status: Some(200) });
     }
 
     #[tokio::test(start_paused = true)]
@@ -285,32 +289,21 @@ mod tests {
         let code = Arc::new(AtomicU16::new(401));
         let renewals = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&renewals);
-        let seen = Arc::new(Seen::default());
-        let clients = refreshing_clients(
-            answering(&code),
-            Box::new(move || {
-                // The first two renewals still get credentials that are refused.
-                let late = count.fetch_add(1, Ordering::Relaxed) >= 2;
-                let clients = answering(&Arc::new(AtomicU16::new(if late { 200 } else { 401 })));
-                Box::pin(async move { Ok(clients) })
-            }),
-            seen.clone(),
-        );
+        let observer = Arc::new(RecordingObserver::default());
+        let renew: Renew = Box::new(move || {
+            // The first two renewals still get credentials that are refused.
+            let late = count.fetch_add(1, Ordering::Relaxed) >= 2;
+            let clients = answering(&Arc::new(AtomicU16::new(if late { 200 } else { 401 })));
+            Box::pin(async move { Ok(clients) })
+        });
+        let clients = refreshing_clients(answering(&code), renew, observer.clone());
         let start = Instant::now();
-        let ask = async || {
-            let request = Request::get("/api/v1/namespaces/shop/pods/pg-0").body(Body::empty()).unwrap();
-            clients.calls.send(request).await.unwrap().status().as_u16()
-        };
-        while ask().await == 401 {
-            assert!(
-                start.elapsed() <= MIN_TIME_BETWEEN_RENEWALS * 3,
-                "{} renewals",
-                renewals.load(Ordering::Relaxed)
-            );
+        while get_pod_status(&clients).await == 401 {
+            assert!(start.elapsed() <= MIN_TIME_BETWEEN_RENEWALS * 3, "{renewals:?} renewals");
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(renewals.load(Ordering::Relaxed), 3, "not at every refusal");
-        assert_eq!(*seen.refused.lock().unwrap(), [true, false]);
+        assert_eq!(*observer.refused.lock().unwrap(), [true, false]);
     }
 
     #[tokio::test]
@@ -330,28 +323,28 @@ mod tests {
                 Box::pin(async move { Ok(clients) })
             }
         });
-        let seen = Arc::new(Seen::default());
-        let clients = refreshing_clients(answering(&old), renew, seen.clone());
-        let ask = async || {
-            let request = Request::get("/api/v1/namespaces/shop/pods/pg-0").body(Body::empty()).unwrap();
-            clients.calls.send(request).await.unwrap().status().as_u16()
-        };
-        let given_up = tokio::time::timeout(std::time::Duration::from_millis(20), ask()).await;
-        assert!(given_up.is_err(), "its renewal takes too long");
+        let observer = Arc::new(RecordingObserver::default());
+        let clients = refreshing_clients(answering(&old), renew, observer.clone());
+        let ask = || get_pod_status(&clients);
+        let given_up = tokio::time::timeout(Duration::from_millis(20), ask()).await;
+        assert!(given_up.is_err(), "the first renewal hangs");
         assert_eq!((ask().await, ask().await, ask().await), (401, 401, 200));
         assert_eq!(renewals.load(Ordering::Relaxed), 3);
-        assert!(seen.refused.lock().unwrap().is_empty(), "nothing that was renewed was refused");
+        assert!(observer.refused.lock().unwrap().is_empty(), "renewed credentials were never refused");
     }
 
     #[test]
     fn requests_are_counted_by_verb_and_resource() {
-        let said = |method: Method, uri: &str| verb_and_resource(&method, &uri.parse().unwrap());
-        assert_eq!(said(Method::GET, "/api/v1/pods?watch=true"), ("watch", "pods"));
-        assert_eq!(said(Method::GET, "/api/v1/namespaces/a/secrets?x=1"), ("list", "secrets"));
-        assert_eq!(said(Method::GET, "/api/v1/nodes/n1"), ("get", "nodes"));
+        let classify = |method: Method, uri: &str| verb_and_resource(&method, &uri.parse().unwrap());
+        assert_eq!(classify(Method::GET, "/api/v1/pods?watch=true"), ("watch", "pods"));
+        assert_eq!(classify(Method::GET, "/api/v1/namespaces/a/secrets?x=1"), ("list", "secrets"));
+        assert_eq!(classify(Method::GET, "/api/v1/nodes/n1"), ("get", "nodes"));
         let status = "/apis/matriarch.dev/v1alpha1/namespaces/a/postgresclusters/pg/status";
-        assert_eq!(said(Method::PATCH, status), ("patch", "postgresclusters"));
-        assert_eq!(said(Method::POST, "/apis/events.k8s.io/v1/namespaces/a/events"), ("create", "events"));
-        assert_eq!(said(Method::GET, "/version"), ("list", "other"));
+        assert_eq!(classify(Method::PATCH, status), ("patch", "postgresclusters"));
+        assert_eq!(
+            classify(Method::POST, "/apis/events.k8s.io/v1/namespaces/a/events"),
+            ("create", "events")
+        );
+        assert_eq!(classify(Method::GET, "/version"), ("list", "other"));
     }
 }

@@ -1,14 +1,16 @@
+//! Tests the writes of EndpointSlices against a mocked API server.
+
 use super::{IpFamily, MANAGED_BY, MANAGED_BY_LABEL, Published, Route, SERVICE_LABEL, Slices, Target};
 use crate::{
-    Calls, FieldManager,
-    mock::{Answer, Log, Store, api_server},
+    FieldManager,
+    mock::{MockRequest, MockResponse, MockStore, RequestLog, mock_calls_with_store},
 };
 use ha::{Boot, Epoch};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde_json::Value;
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU32, Ordering},
-    time::Duration,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 const PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices/pgwrite-ipv4";
@@ -41,21 +43,31 @@ fn pod(ordinal: u8) -> Target {
 }
 
 fn slices(
-    spoil: impl Fn(&Store, &crate::mock::Asked) -> Option<Answer> + Send + Sync + 'static,
-) -> (Slices, Store, Log) {
-    let store = Store::default();
-    let inner = store.clone();
-    let (client, log) = api_server(move |asked| spoil(&inner, asked).unwrap_or_else(|| inner.answer(asked)));
-    (Slices::new(Calls::new(client, Duration::from_secs(1)), FieldManager::AGENT), store, log)
+    intercept: impl Fn(&MockStore, &MockRequest) -> Option<MockResponse> + Send + Sync + 'static,
+) -> (Slices, MockStore, RequestLog) {
+    let (calls, store, log) = mock_calls_with_store(intercept);
+    (Slices::new(calls, FieldManager::AGENT), store, log)
+}
+
+/// Lets another writer change the slice just before the first PUT arrives.
+fn slices_with_concurrent_change(change: fn(&mut Value)) -> (Slices, MockStore, RequestLog) {
+    let changed = AtomicBool::new(false);
+    slices(move |store, request| {
+        if request.method == "PUT" && !changed.swap(true, Ordering::Relaxed) {
+            let mut slice = store.object(PATH).unwrap();
+            change(&mut slice);
+            store.put(PATH, slice);
+        }
+        None
+    })
 }
 
 async fn publish(slices: &Slices, epoch: u64, ordinal: u8) -> Published {
     slices.publish(&route(), IpFamily::V4, Epoch(epoch), Boot(epoch), &[pod(ordinal)]).await.unwrap()
 }
 
-/// K2: labels, owner, port name, target and node are all there.
 #[tokio::test]
-async fn a_slice_carries_what_kube_proxy_and_people_need() {
+async fn k2_a_slice_has_labels_owner_port_name_target_and_node() {
     let (slices, store, _) = slices(|_, _| None);
     assert!(slices.create_missing(&route(), IpFamily::V4).await.unwrap());
     assert!(!slices.create_missing(&route(), IpFamily::V4).await.unwrap());
@@ -74,7 +86,7 @@ async fn a_slice_carries_what_kube_proxy_and_people_need() {
     assert!(!read.points_only_at("pod-1", &pod(2).addresses), "K3: an address is not an identity");
 }
 
-/// S5.
+/// The epoch in the slice keeps a former leader from routing clients back to itself (S5).
 #[tokio::test]
 async fn an_older_leader_never_writes() {
     let (slices, store, log) = slices(|_, _| None);
@@ -85,20 +97,14 @@ async fn an_older_leader_never_writes() {
     let retracted = slices.retract(&route(), IpFamily::V4, Epoch(4), Boot(4)).await.unwrap();
     assert_eq!(retracted, Published::Superseded { by: Epoch(5) });
     assert_eq!(store.object(PATH), before);
-    assert!(log.lock().unwrap().iter().all(|asked| asked.method == "GET"));
+    assert!(log.lock().unwrap().iter().all(|request| request.method == "GET"));
 }
 
-/// S5: the epoch is compared again after every conflict.
+/// The epoch is compared again after every conflict (S5).
 #[tokio::test]
 async fn a_leader_that_is_overtaken_between_read_and_write_stops() {
-    let overtaken = AtomicU32::new(0);
-    let (slices, store, _) = slices(move |store, asked| {
-        if asked.method == "PUT" && overtaken.fetch_add(1, Ordering::Relaxed) == 0 {
-            let mut there = store.object(PATH).unwrap();
-            there["metadata"]["annotations"][super::EPOCH_ANNOTATION] = "9".into();
-            store.put(PATH, there);
-        }
-        None
+    let (slices, store, _) = slices_with_concurrent_change(|slice| {
+        slice["metadata"]["annotations"][super::EPOCH_ANNOTATION] = "9".into();
     });
     slices.create_missing(&route(), IpFamily::V4).await.unwrap();
     assert_eq!(publish(&slices, 4, 0).await, Published::Superseded { by: Epoch(9) });
@@ -106,16 +112,9 @@ async fn a_leader_that_is_overtaken_between_read_and_write_stops() {
 }
 
 #[tokio::test]
-async fn a_conflict_with_something_harmless_is_written_again() {
-    let once = AtomicU32::new(0);
-    let (slices, store, _) = slices(move |store, asked| {
-        if asked.method == "PUT" && once.fetch_add(1, Ordering::Relaxed) == 0 {
-            let mut there = store.object(PATH).unwrap();
-            there["metadata"]["labels"]["team"] = "shop".into();
-            store.put(PATH, there);
-        }
-        None
-    });
+async fn a_write_is_retried_after_a_conflict_with_an_unrelated_change() {
+    let (slices, store, _) =
+        slices_with_concurrent_change(|slice| slice["metadata"]["labels"]["team"] = "shop".into());
     slices.create_missing(&route(), IpFamily::V4).await.unwrap();
     assert_eq!(publish(&slices, 4, 0).await, Published::Written);
     assert_eq!(store.object(PATH).unwrap()["metadata"]["labels"]["team"], "shop");
@@ -128,12 +127,16 @@ async fn a_deleted_slice_is_made_again_and_an_unchanged_one_left_alone() {
     log.lock().unwrap().clear();
     assert_eq!(publish(&slices, 1, 0).await, Published::Unchanged);
     assert_eq!(log.lock().unwrap().len(), 1);
-    assert_eq!(publish(&slices, 2, 0).await, Published::Written, "a new epoch shows, whoever leads");
+    assert_eq!(
+        publish(&slices, 2, 0).await,
+        Published::Written,
+        "a new epoch is written for the same pod, too"
+    );
 }
 
-/// S5: what was seen before saves a read, and nothing else.
+/// Writing over an earlier read saves a request, but does not weaken the check of the epoch (S5).
 #[tokio::test]
-async fn a_slice_that_was_looked_at_before_is_written_at_once_unless_it_has_changed() {
+async fn a_slice_that_was_read_earlier_is_written_at_once_unless_it_has_changed() {
     let (slices, _, log) = slices(|_, _| None);
     publish(&slices, 1, 0).await;
     let seen = slices.read(&route(), IpFamily::V4).await.unwrap().unwrap();
@@ -143,7 +146,7 @@ async fn a_slice_that_was_looked_at_before_is_written_at_once_unless_it_has_chan
         let written =
             slices.publish_over(seen.clone(), &route, IpFamily::V4, Epoch(epoch), Boot(epoch), &targets);
         let written = written.await.unwrap();
-        (written, log.lock().unwrap().iter().map(|asked| asked.method.to_string()).collect::<Vec<_>>())
+        (written, log.lock().unwrap().iter().map(|request| request.method.to_string()).collect::<Vec<_>>())
     };
     assert_eq!(over(2).await, (Published::Written, vec!["PUT".to_owned()]));
     let again: Vec<String> = ["PUT", "GET", "PUT"].map(str::to_owned).into();
@@ -152,9 +155,9 @@ async fn a_slice_that_was_looked_at_before_is_written_at_once_unless_it_has_chan
     assert_eq!(over(4).await.0, Published::Superseded { by: Epoch(9) });
 }
 
-/// K3: the operator empties a slice whose pod is gone, under the same epoch, once.
+/// The operator empties a slice whose pod is gone, and keeps the slice's epoch (K3).
 #[tokio::test]
-async fn the_operator_empties_only_what_it_looked_at() {
+async fn the_operator_empties_only_the_version_that_it_read() {
     let (slices, store, _) = slices(|_, _| None);
     publish(&slices, 4, 0).await;
     let seen = slices.read(&route(), IpFamily::V4).await.unwrap().unwrap();

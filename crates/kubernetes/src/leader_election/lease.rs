@@ -1,8 +1,8 @@
-//! Stores the state of an election in a Lease. An annotation holds what the spec has no fields for; the spec is for
-//! people and other tools, too.
+//! Stores the state of an election in a Lease. The spec has the standard fields, which other tools
+//! understand, and an annotation holds the rest.
 //!
-//! Another program may hold the same Lease and change only the spec. Its renewals count as renewals, too
-//! (`tests::renewals_by_another_program_count`).
+//! Another program, such as one that uses client-go, may hold the same Lease and change only the spec. Its
+//! renewals are recognized, too (`tests::renewals_by_another_program_count`).
 
 use ha::{
     Version,
@@ -23,7 +23,8 @@ pub const ELECTION_ANNOTATION: &str = "matriarch.dev/election";
 struct Annotation {
     epoch: Option<u64>,
     renewal: u64,
-    /// `spec.renewTime` when this annotation was written. If they differ, another program has renewed the Lease.
+    /// `spec.renewTime` when this annotation was written. If they differ, another program has renewed the
+    /// Lease.
     renew_time: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     successor: Option<String>,
@@ -72,7 +73,7 @@ fn annotation(lease: &Lease) -> Annotation {
     text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
-/// Builds a Lease with this content. Keeps everything else of `known`.
+/// Builds a Lease with this content, preserving the metadata of `known`.
 pub(super) fn build_lease(known: Option<&Lease>, namespace: &str, name: &str, content: &Content) -> Lease {
     let mut metadata = known.map_or_else(
         || ObjectMeta {
@@ -95,7 +96,7 @@ pub(super) fn build_lease(known: Option<&Lease>, namespace: &str, name: &str, co
     let transitions = before.lease_transitions.unwrap_or(0);
     let spec = LeaseSpec {
         holder_identity: content.holder.clone(),
-        // Rounded up, so that other programs wait too long rather than not long enough.
+        // Round up, so that other programs never wait less than the TTL.
         lease_duration_seconds: content
             .ttl
             .map(|ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0))
@@ -151,13 +152,11 @@ mod tests {
         let spec = lease.spec.unwrap();
         assert_eq!((spec.lease_duration_seconds, spec.lease_transitions), (Some(10), Some(1)));
         let odd = Content { ttl: Some(Duration::from_millis(2500)), ..content() };
-        assert_eq!(
-            read_record(&build_lease(None, "shop", "web", &odd)).content.ttl,
-            Some(Duration::from_secs(3))
-        );
+        let lease = build_lease(None, "shop", "web", &odd);
+        assert_eq!(read_record(&lease).content.ttl, Some(Duration::from_secs(3)));
     }
 
-    /// Candidates of both versions stand for one Lease while an application is upgraded.
+    /// While an application is upgraded, candidates of both versions compete for the same Lease.
     #[test]
     fn leases_of_released_versions_are_read() {
         for sample in crate::samples::samples("elections") {
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_keeps_the_epoch_and_an_entry_is_no_renewal() {
+    fn a_release_keeps_the_epoch_and_adding_a_candidate_is_no_renewal() {
         let held = build_lease(None, "shop", "web", &content());
         let mut entered = content();
         entered.candidates.insert("web-1_uid_2".into(), Candidacy { name: "web-1".into(), priority: 1 });
@@ -179,10 +178,8 @@ mod tests {
         assert_eq!(time(&entered), time(&held));
         let released = Content { holder: None, renewal: 10, ..content() };
         let released = build_lease(Some(&entered), "shop", "web", &released);
-        assert_eq!(
-            (read_record(&released).content.epoch, read_record(&released).content.holder),
-            (Some(71), None)
-        );
+        let content = read_record(&released).content;
+        assert_eq!((content.epoch, content.holder), (Some(71), None));
     }
 
     #[test]
