@@ -1,7 +1,8 @@
-//! Measures a sidecar's latency at a fixed request rate. Latency counts from the time at which a request was due, so it
-//! includes the delay that earlier, slow requests cause (`docs/elector.md`).
+//! Measures a sidecar's latency at a fixed request rate. Latency counts from the time at which a request was
+//! due, so it includes the delay that earlier, slow requests cause (`docs/elector.md`).
 //!
-//! `cargo run --release -p matriarch-elector --example answers -- --url http://127.0.0.1:4040 --rate 1000 --seconds 20`
+//! `cargo run --release -p matriarch-elector --example answers -- --url http://127.0.0.1:4040 \
+//! --rate 1000 --seconds 20`
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,11 +14,11 @@ use clap::Parser;
 #[path = "measure/ask.rs"]
 mod ask;
 
-use ask::{Connection, percentiles};
+use ask::{SidecarConnection, percentiles};
 
 /// Measures how fast a sidecar answers.
 #[derive(Debug, Parser)]
-struct Options {
+struct LatencyOptions {
     /// The sidecar, by address and port.
     #[arg(long, default_value = "http://127.0.0.1:4040")]
     url: String,
@@ -41,9 +42,9 @@ struct Options {
     pid: Option<u32>,
 }
 
-/// The measurements of one connection.
+/// The measurements of one connection, or of all of them together.
 #[derive(Default)]
-struct Seen {
+struct Latencies {
     /// Latencies from the time at which each request was due.
     due: Vec<Duration>,
     /// Latencies from the time at which each request was sent.
@@ -52,25 +53,25 @@ struct Seen {
 }
 
 fn main() -> Result<()> {
-    let options = Options::parse();
+    let options = LatencyOptions::parse();
     let address = options.url.trim_start_matches("http://").trim_end_matches('/');
     let address: SocketAddr = address.parse().with_context(|| format!("{address} is no address and port"))?;
-    let before = options.pid.map(ticks).transpose()?;
+    let before = options.pid.map(cpu_ticks).transpose()?;
     let next = AtomicU32::new(0);
     let start = Instant::now() + Duration::from_millis(50);
-    let mut all = Seen::default();
+    let mut all = Latencies::default();
     std::thread::scope(|scope| {
-        let askers: Vec<_> = (0..options.connections)
-            .map(|_| scope.spawn(|| asker(&options, address, &next, start)))
+        let threads: Vec<_> = (0..options.connections)
+            .map(|_| scope.spawn(|| send_requests(&options, address, &next, start)))
             .collect();
-        for asker in askers {
-            match asker.join() {
-                Ok(seen) => {
-                    all.due.extend(seen.due);
-                    all.sent.extend(seen.sent);
-                    all.errors.extend(seen.errors);
+        for thread in threads {
+            match thread.join() {
+                Ok(latencies) => {
+                    all.due.extend(latencies.due);
+                    all.sent.extend(latencies.sent);
+                    all.errors.extend(latencies.errors);
                 }
-                Err(_) => all.errors.push("an asker failed".to_owned()),
+                Err(_) => all.errors.push("a client thread panicked".to_owned()),
             }
         }
     });
@@ -83,9 +84,9 @@ fn main() -> Result<()> {
     println!("since due:  {}", percentiles(all.due));
     println!("since sent: {}", percentiles(all.sent));
     if let (Some(pid), Some(before)) = (options.pid, before) {
-        println!("{}", resident(pid)?);
+        println!("{}", resident_memory(pid)?);
         // One tick is 10 ms on Linux.
-        println!("processor time: {} ms", (ticks(pid)? - before) * 10);
+        println!("processor time: {} ms", (cpu_ticks(pid)? - before) * 10);
     }
     if let Some(error) = all.errors.first() {
         anyhow::bail!("{} errors, the first: {error}", all.errors.len());
@@ -93,39 +94,45 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn asker(options: &Options, address: SocketAddr, next: &AtomicU32, start: Instant) -> Seen {
-    let mut seen = Seen::default();
+/// Sends each request when it is due. All threads draw the numbers of their requests from `next`.
+fn send_requests(
+    options: &LatencyOptions,
+    address: SocketAddr,
+    next: &AtomicU32,
+    start: Instant,
+) -> Latencies {
+    let mut latencies = Latencies::default();
     let mut kept = None;
     loop {
-        let turn = next.fetch_add(1, Ordering::Relaxed);
-        if turn >= options.rate * options.seconds {
-            return seen;
+        let number = next.fetch_add(1, Ordering::Relaxed);
+        if number >= options.rate * options.seconds {
+            return latencies;
         }
-        let due = start + Duration::from_secs(1) * turn / options.rate;
+        let due = start + Duration::from_secs(1) * number / options.rate;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let sent = Instant::now();
         let connection = match kept.take().filter(|_| !options.connect) {
             Some(connection) => Ok(connection),
-            None => Connection::open(address),
+            None => SidecarConnection::open(address),
         };
         let answered = connection.and_then(|mut connection| {
-            let (code, _) = connection.ask("GET", &options.path)?;
+            let (code, _) = connection.request("GET", &options.path)?;
             anyhow::ensure!(code == 200, "answered {code}");
             Ok(connection)
         });
         match answered {
             Ok(connection) => {
-                seen.due.push(due.elapsed());
-                seen.sent.push(sent.elapsed());
+                latencies.due.push(due.elapsed());
+                latencies.sent.push(sent.elapsed());
                 kept = Some(connection);
             }
-            Err(error) => seen.errors.push(format!("{error:#}")),
+            Err(error) => latencies.errors.push(format!("{error:#}")),
         }
     }
 }
 
-/// Resident memory, as Linux counts it.
-fn resident(pid: u32) -> Result<String> {
+/// The current and the peak resident memory of a process.
+fn resident_memory(pid: u32) -> Result<String> {
     let status =
         std::fs::read_to_string(format!("/proc/{pid}/status")).context("read the process's status")?;
     let lines = status.lines().filter(|line| line.starts_with("VmRSS") || line.starts_with("VmHWM"));
@@ -133,9 +140,9 @@ fn resident(pid: u32) -> Result<String> {
 }
 
 /// User plus system time of a process, in ticks.
-fn ticks(pid: u32) -> Result<u64> {
+fn cpu_ticks(pid: u32) -> Result<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("read the process's times")?;
     let (_, fields) = stat.rsplit_once(") ").context("the process's times")?;
-    let time = |place| fields.split(' ').nth(place).and_then(|field| field.parse::<u64>().ok());
+    let time = |index| fields.split(' ').nth(index).and_then(|field| field.parse::<u64>().ok());
     time(11).zip(time(12)).map(|(user, system)| user + system).context("the process's times")
 }

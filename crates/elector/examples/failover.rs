@@ -1,8 +1,8 @@
-//! Measures the time without a leader after the leader steps down or is killed. Three sidecars compete for one Lease on
-//! a real API server (`docs/elector.md`).
+//! Measures the time without a leader after the leader steps down or is killed. Three sidecars compete for
+//! one Lease on a real API server (`docs/elector.md`).
 //!
-//! `cargo run --release -p matriarch-elector --example failover -- --program target/release/matriarch-elector \
-//! --kubeconfig FILE --namespace NAME [--crash]`
+//! `cargo run --release -p matriarch-elector --example failover -- \
+//! --program target/release/matriarch-elector --kubeconfig FILE --namespace NAME [--crash]`
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,11 +17,11 @@ use serde_json::Value;
 #[path = "measure/ask.rs"]
 mod ask;
 
-use ask::{Connection, percentiles};
+use ask::{SidecarConnection, percentiles};
 
 /// Measures failovers.
 #[derive(Debug, Parser)]
-struct Options {
+struct FailoverOptions {
     /// The path of the elector's binary.
     #[arg(long)]
     program: PathBuf,
@@ -45,18 +45,16 @@ struct Options {
     crash: bool,
 }
 
-/// The timeout of every wait.
-const LONG: Duration = Duration::from_secs(120);
-/// The polling interval.
-const PACE: Duration = Duration::from_millis(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-struct Sidecar {
+struct MeasuredSidecar {
     child: Child,
     address: SocketAddr,
 }
 
-impl Sidecar {
-    fn start(options: &Options, id: usize) -> Result<Self> {
+impl MeasuredSidecar {
+    fn start(options: &FailoverOptions, id: usize) -> Result<Self> {
         let address = SocketAddr::from(([127, 0, 0, 1], loopback::port().context("find a port")?));
         let child = Command::new(&options.program)
             .arg(format!("--election={}", options.election))
@@ -74,35 +72,35 @@ impl Sidecar {
         Ok(Self { child, address })
     }
 
-    fn end(&mut self) {
+    fn kill(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-impl Drop for Sidecar {
+impl Drop for MeasuredSidecar {
     fn drop(&mut self) {
-        self.end();
+        self.kill();
     }
 }
 
 fn status(address: SocketAddr, path: &str) -> Result<Value> {
-    let (_, body) = Connection::open(address)?.ask("GET", path)?;
+    let (_, body) = SidecarConnection::open(address)?.request("GET", path)?;
     serde_json::from_slice(&body).context("read an answer")
 }
 
 fn main() -> Result<()> {
-    let options = Options::parse();
-    let mut sidecars = (0..3).map(|id| Sidecar::start(&options, id)).collect::<Result<Vec<_>>>()?;
+    let options = FailoverOptions::parse();
+    let mut sidecars = (0..3).map(|id| MeasuredSidecar::start(&options, id)).collect::<Result<Vec<_>>>()?;
     let mut times = Vec::new();
-    for turn in 0..options.times {
-        let leader = settled(&sidecars)?;
+    for round in 0..options.times {
+        let leader = wait_for_stable_leader(&sidecars)?;
         // Start each failover at a different point of the renewal interval.
-        let part = u64::from(options.ttl) * 1000 / 3 * u64::from(turn % 10) / 10;
+        let part = u64::from(options.ttl) * 1000 / 3 * u64::from(round % 10) / 10;
         std::thread::sleep(Duration::from_millis(part));
         let took = fail_over(&options, &mut sidecars, leader)?;
-        println!("{:3}: {:.1} ms", turn + 1, took.as_secs_f64() * 1e3);
+        println!("{:3}: {:.1} ms", round + 1, took.as_secs_f64() * 1e3);
         times.push(took);
     }
     let what = if options.crash { "crashes" } else { "step-downs" };
@@ -111,7 +109,7 @@ fn main() -> Result<()> {
 }
 
 /// Waits until exactly one sidecar leads and each knows all candidates. Returns the leader's index.
-fn settled(sidecars: &[Sidecar]) -> Result<usize> {
+fn wait_for_stable_leader(sidecars: &[MeasuredSidecar]) -> Result<usize> {
     let start = Instant::now();
     loop {
         let seen: Vec<Value> = sidecars
@@ -119,36 +117,35 @@ fn settled(sidecars: &[Sidecar]) -> Result<usize> {
             .map(|sidecar| status(sidecar.address, "/status").unwrap_or(Value::Null))
             .collect();
         let complete = |status: &Value| status["candidates"].as_array().is_some_and(|all| all.len() == 3);
-        let leaders: Vec<usize> = (0..seen.len())
-            .filter(|id| seen.get(*id).is_some_and(|status| status["isLeader"] == true))
-            .collect();
+        let leaders: Vec<usize> = (0..seen.len()).filter(|id| seen[*id]["isLeader"] == true).collect();
         if let [leader] = leaders.as_slice()
             && seen.iter().all(complete)
         {
             return Ok(*leader);
         }
-        anyhow::ensure!(start.elapsed() < LONG, "no settled election: {seen:?}");
-        std::thread::sleep(PACE);
+        anyhow::ensure!(start.elapsed() < WAIT_TIMEOUT, "no settled election: {seen:?}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Measures the time from the step-down or kill until another sidecar reports that it leads.
-fn fail_over(options: &Options, sidecars: &mut [Sidecar], leader: usize) -> Result<Duration> {
-    let old = sidecars.get_mut(leader).context("the leader")?;
-    let epoch = status(old.address, "/status")?["epoch"].as_u64().context("the leader's epoch")?;
-    let (tell, told) = mpsc::channel();
-    let addresses: Vec<SocketAddr> = sidecars.iter().map(|sidecar| sidecar.address).collect();
-    for (_, address) in addresses.into_iter().enumerate().filter(|(id, _)| *id != leader) {
-        let tell = tell.clone();
+fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader: usize) -> Result<Duration> {
+    let epoch =
+        status(sidecars[leader].address, "/status")?["epoch"].as_u64().context("the leader's epoch")?;
+    let (sender, receiver) = mpsc::channel();
+    let addresses = sidecars.iter().map(|sidecar| sidecar.address);
+    for (_, address) in addresses.enumerate().filter(|(id, _)| *id != leader) {
+        let sender = sender.clone();
         std::thread::spawn(move || {
             let mut known = epoch;
             while let Ok(seen) = status(address, &format!("/wait?epoch={known}&timeout=20")) {
                 known = seen["epoch"].as_u64().unwrap_or(known);
                 if known > epoch && seen["isLeader"] == true {
                     // The receiver is gone if the other thread was faster.
-                    let _ = tell.send(Instant::now());
+                    let _ = sender.send(Instant::now());
                 }
-                // Keep polling on an empty name: a winner names no leader until its write is confirmed.
+                // Keep polling while the name is empty: the winner reports no leader until its write is
+                // confirmed.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }
@@ -156,19 +153,19 @@ fn fail_over(options: &Options, sidecars: &mut [Sidecar], leader: usize) -> Resu
         });
     }
     // Give both threads time to start their long poll.
-    std::thread::sleep(PACE * 5);
-    let old = sidecars.get_mut(leader).context("the leader")?;
+    std::thread::sleep(POLL_INTERVAL * 5);
+    let old = &mut sidecars[leader];
     let start = Instant::now();
     if options.crash {
         old.child.kill().context("kill the leader")?;
     } else {
-        let (code, _) = Connection::open(old.address)?.ask("POST", "/step-down")?;
+        let (code, _) = SidecarConnection::open(old.address)?.request("POST", "/step-down")?;
         anyhow::ensure!(code == 200, "the step-down was answered {code}");
     }
-    let led = told.recv_timeout(LONG).context("nobody leads")?;
+    let led = receiver.recv_timeout(WAIT_TIMEOUT).context("nobody leads")?;
     if options.crash {
-        old.end();
-        *old = Sidecar::start(options, leader)?;
+        old.kill();
+        *old = MeasuredSidecar::start(options, leader)?;
     }
     Ok(led.saturating_duration_since(start))
 }

@@ -21,7 +21,7 @@ use crate::{
 /// Why a candidate could not step down.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StepDownError {
-    /// This candidate does not lead, or the wanted successor does not stand.
+    /// This candidate does not lead, or the requested successor is not a candidate.
     #[error(transparent)]
     NotInOffice(#[from] NotInOffice),
     /// This candidate has left the election.
@@ -29,12 +29,11 @@ pub enum StepDownError {
     Left,
 }
 
-/// A running candidate. If it is dropped, it ends without releasing the Lease, so prefer [`Elector::leave`].
+/// A running candidate. Prefer [`Elector::leave`] to dropping it: only `leave` waits until the Lease is
+/// released.
 #[derive(Debug)]
 pub struct Elector {
-    view: watch::Receiver<ElectionView>,
-    commands: mpsc::Sender<ElectionCommand>,
-    active_work: Arc<watch::Sender<usize>>,
+    handle: ElectorHandle,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
     identity: String,
@@ -72,19 +71,11 @@ impl Elector {
         let (stop, stopped) = oneshot::channel::<()>();
         let channels = ElectionChannels { view: view_sender, commands: received, active_work: counted };
         let task = tokio::spawn(election.run(channels, async {
-            // A dropped sender means to stop, too.
+            // Dropping the `Elector` drops the sender, which stops the election, too.
             let _ = stopped.await;
         }));
-        Ok(Self {
-            view,
-            commands,
-            active_work: Arc::new(active_work),
-            stop,
-            task,
-            identity,
-            name: settings.name,
-            times,
-        })
+        let handle = ElectorHandle { view, commands, active_work: Arc::new(active_work) };
+        Ok(Self { handle, stop, task, identity, name: settings.name, times })
     }
 
     /// The candidate's identity, which is unique to this start of the process.
@@ -97,41 +88,37 @@ impl Elector {
         &self.name
     }
 
-    /// The times that follow from the TTL.
+    /// The intervals and timeouts that are derived from the TTL.
     pub fn times(&self) -> &Times {
         &self.times
     }
 
     /// What this candidate knows about the election. The receiver is notified of every change.
     pub fn view(&self) -> watch::Receiver<ElectionView> {
-        self.view.clone()
+        self.handle.view()
     }
 
     /// A handle that can be shared.
     pub fn handle(&self) -> ElectorHandle {
-        ElectorHandle {
-            view: self.view.clone(),
-            commands: self.commands.clone(),
-            active_work: Arc::clone(&self.active_work),
-        }
+        self.handle.clone()
     }
 
     /// Waits until this process leads.
     pub async fn lead(&self) -> Lead {
-        self.handle().lead().await
+        self.handle.lead().await
     }
 
-    /// Ends the own term in favour of the named candidate, or of the best one. Waits until every [`Lead`] of the term
-    /// is dropped and the request to release the Lease has ended.
+    /// Ends this candidate's term in favor of the named candidate, or else of the best one. Waits until every
+    /// [`Lead`] of the term is dropped and the request to release the Lease has ended.
     ///
     /// # Errors
     /// If this candidate does not lead, or there is no candidate of that name.
     pub async fn step_down(&self, to: Option<&str>) -> Result<(), StepDownError> {
-        self.handle().step_down(to).await
+        self.handle.step_down(to).await
     }
 
-    /// Ends the own term, waits until every [`Lead`] is dropped or the deadline has passed, releases the Lease and
-    /// leaves the election.
+    /// Leaves the election. A leader first ends its term, waits until every [`Lead`] is dropped or the
+    /// deadline has passed, and releases the Lease.
     pub async fn leave(self) {
         let _ = self.stop.send(());
         if let Err(error) = self.task.await {

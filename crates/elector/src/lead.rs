@@ -9,7 +9,8 @@ use kubernetes::{
 };
 use tokio::sync::watch;
 
-/// Counts work of a term. While there is any, the Lease is not released before its deadline.
+/// Counts as one unit of the term's work until it is dropped. While any work remains, the Lease is not
+/// released before the deadline.
 #[derive(Debug)]
 struct ActiveWork(Arc<watch::Sender<usize>>);
 
@@ -26,7 +27,8 @@ impl Drop for ActiveWork {
     }
 }
 
-/// A term that this process has won. Drop it as soon as its work has ended, because the Lease is released only then.
+/// A term that this process has won. Drop it as soon as its work has ended, because the Lease is released
+/// only then.
 #[derive(Debug)]
 pub struct Lead {
     view: watch::Receiver<ElectionView>,
@@ -43,14 +45,14 @@ impl Lead {
         Self { view, epoch, _work: ActiveWork::begin(active_work) }
     }
 
-    /// The fencing token, which is higher than that of every earlier term. Add it to everything that you write for
-    /// others, so that they can refuse what arrives late.
+    /// The fencing token, which is higher than that of every earlier term. Send it with every write to
+    /// another system, so that the system can refuse late writes of a former leader.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The deadline by `CLOCK_BOOTTIME` until which this process may act. Each renewal extends it. `None` if the term
-    /// is over.
+    /// The deadline by `CLOCK_BOOTTIME` until which this process may act. Each renewal extends it. `None` if
+    /// the term is over.
     pub fn until(&self) -> Option<Instant> {
         match self.view.borrow().leadership {
             Leadership::Leading { until, epoch } if epoch == self.epoch && boottime() < until => Some(until),
@@ -58,8 +60,8 @@ impl Lead {
         }
     }
 
-    /// The deadline by which all work of the term must have ended. Unlike [`Lead::until`], it remains while the term is
-    /// ending.
+    /// The deadline by which all work of the term must have ended. Unlike [`Lead::until`], this still returns
+    /// the deadline after the process was asked to end its work.
     pub fn must_end_by(&self) -> Option<Instant> {
         match self.view.borrow().leadership {
             Leadership::Leading { until, epoch } | Leadership::Ending { until, epoch }
@@ -76,8 +78,8 @@ impl Lead {
         self.until().is_some()
     }
 
-    /// Waits until this process may no longer act: its term is ending, another process leads, or its deadline has
-    /// passed.
+    /// Waits until this process may no longer act: its term is ending, another process leads, or its deadline
+    /// has passed.
     pub async fn lost(&mut self) {
         while let Some(until) = self.until() {
             tokio::select! {

@@ -1,9 +1,9 @@
 //! Leader election over a Lease, for any program: Rust programs use this library, all others the sidecar.
 //!
-//! The election itself is [`ha::election`]. This library returns a guard, [`Lead`], which shows whether this process
-//! still leads and until when. The Lease is released only after all guards of the term are dropped. No process counts
-//! as the leader after its deadline. `tests/sidecar/defects.rs` tests this by the known defects of an older sidecar
-//! that this one replaces.
+//! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
+//! shows whether this process still leads and until when. The Lease is released only after all guards of the
+//! term are dropped, and no process counts as the leader after its deadline. `tests/sidecar/defects.rs`
+//! checks this against the known defects of the older sidecar that this one replaces.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -21,8 +21,8 @@
 //!         let mut lead = elector.lead().await;
 //!         println!("leading in epoch {}", lead.epoch());
 //!         tokio::select! {
-//!             () = make_reports(lead.epoch()) => break, // asks lead.holds() right before each act
-//!             () = lead.lost() => println!("another one may lead now"),
+//!             () = make_reports(lead.epoch()) => break, // must check lead.holds() right before each action
+//!             () = lead.lost() => println!("another candidate may lead now"),
 //!         }
 //!     }
 //!     elector.leave().await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ha::election::{InvalidTimes, Times};
 
-/// The longest name of a candidate in bytes, which is that of a pod.
+/// The maximum length of a candidate's name in bytes, the same as for a pod's name.
 const LONGEST_NAME: usize = 253;
 
 /// The settings of a candidate.
@@ -14,16 +14,18 @@ pub struct Settings {
     pub election: String,
     /// The Lease's namespace.
     pub namespace: String,
-    /// The candidate's name, which others see.
+    /// The candidate's name, as shown to other candidates and to applications.
     pub name: String,
     /// The pod's UID, because a later pod may have the same name.
     pub uid: Option<String>,
-    /// How long a leader may be silent, from 1 s to 1 h. Candidates of one election may have different values.
+    /// How long a leader may be silent before another candidate takes over, from 1 s to 1 h. Candidates of
+    /// one election may have different values.
     pub ttl: Duration,
-    /// The candidate with the highest priority takes a free Lease first. With 0, it never leads.
+    /// The candidate with the highest priority acquires a free Lease first. A candidate with priority 0 never
+    /// leads.
     pub priority: u32,
-    /// Whether to take a Lease that nobody ever held at once instead of after one TTL. Set this only if you create the
-    /// Lease once beforehand, and if it does no harm when two processes act at the same time.
+    /// Acquires a Lease that was never held at once, instead of waiting for one TTL. Set this only if you
+    /// create the Lease once beforehand, and if two processes acting at the same time do no harm.
     pub fresh_is_free: bool,
 }
 
@@ -83,7 +85,8 @@ impl Settings {
         Ok(Times::of_ttl(self.ttl)?)
     }
 
-    /// A new identity, so that two pods of one name, and two starts of one container, differ.
+    /// Generates an identity with a random part, so that it differs between two pods of the same name and
+    /// between two starts of a container.
     pub(crate) fn identity(&self) -> String {
         let start: u32 = rand::random();
         match &self.uid {
@@ -107,16 +110,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_out_of_bounds_is_one_clear_sentence() {
+    fn invalid_settings_are_refused_with_a_reason() {
         let good = Settings::new("web", "shop", "web-0");
         assert!(good.check().is_ok());
-        let said = |settings: Settings| settings.check().unwrap_err().to_string();
-        assert!(said(Settings { election: "Web_1".into(), ..good.clone() }).contains("no name of a Lease"));
-        assert!(said(Settings { name: String::new(), ..good.clone() }).contains("empty"));
-        assert!(said(Settings { name: "x".repeat(300), ..good.clone() }).contains("300 bytes; 253"));
-        assert!(said(Settings { name: "a\nb".into(), ..good.clone() }).contains("control"));
+        let error_of = |settings: Settings| settings.check().unwrap_err().to_string();
+        assert!(
+            error_of(Settings { election: "Web_1".into(), ..good.clone() }).contains("no name of a Lease")
+        );
+        assert!(error_of(Settings { name: String::new(), ..good.clone() }).contains("empty"));
+        assert!(error_of(Settings { name: "x".repeat(300), ..good.clone() }).contains("300 bytes; 253"));
+        assert!(error_of(Settings { name: "a\nb".into(), ..good.clone() }).contains("control"));
         for ttl in [Duration::ZERO, Duration::from_millis(100)] {
-            assert!(said(Settings { ttl, ..good.clone() }).contains("one second is the least"));
+            assert!(error_of(Settings { ttl, ..good.clone() }).contains("one second is the least"));
         }
     }
 }

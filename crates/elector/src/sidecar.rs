@@ -1,8 +1,9 @@
-//! The sidecar: leader election for an application that uses HTTP, or that only has to be started and stopped.
+//! The sidecar: leader election for applications that ask over HTTP who leads, or that should only run on the
+//! leader.
 //!
-//! [`options`] has its command line and [`http`] its answers. While the pod leads, [`pod_label`], [`service_pointer`],
-//! [`hooks`] and [`guarded_command`] work for the application. Each of them holds a [`crate::Lead`] until its own work
-//! has ended, so that the Lease is not released before.
+//! [`options`] defines the command line and [`http`] the HTTP interface. [`pod_label`], [`service_pointer`],
+//! [`hooks`] and [`guarded_command`] act on behalf of the application while the pod leads. Each of them holds
+//! a [`crate::Lead`] until it has finished, which delays the release of the Lease.
 
 pub mod api_clients;
 mod copy_self;
@@ -45,8 +46,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs the watchdog, its command or the copy if the first argument asks for that. `None` if this is the sidecar
-/// itself.
+/// Runs one of the internal modes if the first argument names it. Returns `None` if this process is the
+/// sidecar.
 fn run_other_mode() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let mode = arguments.next()?;

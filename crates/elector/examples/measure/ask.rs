@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// The read timeout. Long polls must ask for a shorter one.
-const BOUND: Duration = Duration::from_secs(30);
+/// Long polls must ask for a shorter timeout than this.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A keep-alive connection.
-pub(crate) struct Connection(BufReader<TcpStream>);
+pub(crate) struct SidecarConnection(BufReader<TcpStream>);
 
-impl Connection {
+impl SidecarConnection {
     pub(crate) fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true).context("set TCP_NODELAY")?;
-        stream.set_read_timeout(Some(BOUND)).context("bound the answers")?;
+        stream.set_read_timeout(Some(READ_TIMEOUT)).context("set the read timeout")?;
         Ok(Self(BufReader::new(stream)))
     }
 
     /// Sends a request and returns the status code and the body.
-    pub(crate) fn ask(&mut self, method: &str, path: &str) -> Result<(u16, Vec<u8>)> {
+    pub(crate) fn request(&mut self, method: &str, path: &str) -> Result<(u16, Vec<u8>)> {
         let text = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
-        self.0.get_mut().write_all(text.as_bytes()).context("ask")?;
+        self.0.get_mut().write_all(text.as_bytes()).context("send the request")?;
         let mut line = String::new();
         self.0.read_line(&mut line).context("read the status line")?;
         let code = line.split(' ').nth(1).and_then(|code| code.parse().ok()).context("no status line")?;
@@ -45,12 +45,12 @@ impl Connection {
     }
 }
 
-/// Median, 90th and 99th percentile and the longest, in milliseconds.
+/// Formats the median, the 90th and 99th percentile and the maximum, in milliseconds.
 pub(crate) fn percentiles(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let at = |percent: usize| {
-        let place = (times.len() * percent).div_ceil(100).saturating_sub(1);
-        times.get(place).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
+        let index = (times.len() * percent).div_ceil(100).saturating_sub(1);
+        times.get(index).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
     };
     format!("p50 {:.3} ms, p90 {:.3} ms, p99 {:.3} ms, longest {:.3} ms", at(50), at(90), at(99), at(100))
 }

@@ -1,59 +1,46 @@
-//! A model of the API server with its one object, the Lease.
+//! Simulates an API server that stores a single object, the Lease.
 
 use ha::election::Content;
 
-/// The stored Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredLease {
-    /// `resourceVersion`.
     pub version: u64,
-    /// The content of the Lease.
     pub content: Content,
 }
 
-/// A request for the Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseRequest {
-    /// GET.
     Read,
-    /// POST.
     Create(Content),
-    /// PUT with this `resourceVersion`, or without one, which replaces any version.
+    /// A PUT with this `resourceVersion`. Without a version, it overwrites any Lease.
     Write(Option<u64>, Content),
 }
 
-/// The answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseResponse {
-    /// The Lease.
     Found(StoredLease),
-    /// There is no Lease.
     Missing,
     /// The Lease was written and has this version.
     Written(u64),
-    /// 409.
     Conflict,
     /// An error that proves nothing, or no answer.
     Unknown,
 }
 
-/// The API server.
 #[derive(Debug, Default)]
-pub struct ApiServer {
-    /// The Lease.
+pub struct LeaseApiServer {
     pub lease: Option<StoredLease>,
-    /// The last version. It continues to grow when the Lease is deleted and created again.
+    /// The last `resourceVersion`. It keeps growing when the Lease is deleted and created again.
     pub revision: u64,
-    /// The numbers of writes and reads so far.
-    pub request_counts: (u64, u64),
+    pub writes: u64,
+    pub reads: u64,
 }
 
-impl ApiServer {
-    /// Applies a request and answers it.
+impl LeaseApiServer {
     pub fn apply(&mut self, request: &LeaseRequest) -> LeaseResponse {
         let (version, content) = match request {
             LeaseRequest::Read => {
-                self.request_counts.1 += 1;
+                self.reads += 1;
                 return self.lease.clone().map_or(LeaseResponse::Missing, LeaseResponse::Found);
             }
             LeaseRequest::Create(_) if self.lease.is_some() => return LeaseResponse::Conflict,
@@ -65,13 +52,17 @@ impl ApiServer {
             (Some(_), None) => return LeaseResponse::Missing,
             _ => {}
         }
-        self.request_counts.0 += 1;
-        self.revision += 1;
-        self.lease = Some(StoredLease { version: self.revision, content: content.clone() });
+        self.writes += 1;
+        self.put(content.clone());
         LeaseResponse::Written(self.revision)
     }
 
-    /// Deletes the Lease.
+    /// Stores a Lease without checking for conflicts or counting a request.
+    pub fn put(&mut self, content: Content) {
+        self.revision += 1;
+        self.lease = Some(StoredLease { version: self.revision, content });
+    }
+
     pub fn delete(&mut self) {
         self.revision += 1;
         self.lease = None;

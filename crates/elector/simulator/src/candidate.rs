@@ -1,4 +1,4 @@
-//! The candidate under test, between the simulated clock and the simulated API server.
+//! Connects the real [`Candidate`] state machine to the simulated clock and API server.
 
 use ha::Version;
 use ha::election::{Answer, Candidate, Next, Record, Request};
@@ -6,27 +6,26 @@ use ha::election::{Answer, Candidate, Next, Record, Request};
 use crate::api_server::{LeaseRequest, LeaseResponse, StoredLease};
 use crate::clock::LocalTime;
 
-/// The candidate's next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum CandidateStep {
     /// Send this request now.
     Send(LeaseRequest),
-    /// Wait until this time of the own boot-time clock.
+    /// Wait until the candidate's own boot-time clock shows this time.
     Wait(ha::Instant),
 }
 
-/// A [`Candidate`], with switches for rules that its driver has to follow.
+/// A [`Candidate`] with its driver. The public fields are mutations that make the driver break a rule.
 #[derive(Debug)]
 pub struct SimulatedCandidate {
     candidate: Candidate,
-    /// Mutation: uses the wall clock.
+    /// Uses the wall clock instead of the boot-time clock.
     pub wall_clock: bool,
-    /// Mutation: replaces the Lease without a version.
+    /// Replaces the Lease without a `resourceVersion` as precondition.
     pub without_version: bool,
 }
 
 impl SimulatedCandidate {
-    /// Wraps a candidate that follows all rules.
+    /// Wraps a candidate, with both mutations off.
     pub fn new(candidate: Candidate) -> Self {
         Self { candidate, wall_clock: false, without_version: false }
     }
@@ -46,19 +45,18 @@ impl SimulatedCandidate {
         }
     }
 
-    /// Decides the next step.
-    pub fn next(&mut self, now: LocalTime) -> Step {
+    pub fn next(&mut self, now: LocalTime) -> CandidateStep {
         let clock = self.clock(now);
         match self.candidate.next(clock) {
-            Next::Ask(request) => Step::Send(self.convert_request(request)),
-            // The wall clock may be set back meanwhile, so check again after one TTL at the latest, as a driver would.
+            Next::Ask(request) => CandidateStep::Send(self.convert_request(request)),
+            // The wall clock may be set back during the wait, so wake up after one TTL at the latest, as a
+            // real driver would.
             Next::Wait(until) => {
-                Step::Wait(now.boot.after(until.since(clock).min(self.candidate.times().ttl())))
+                CandidateStep::Wait(now.boot.after(until.since(clock).min(self.candidate.times().ttl())))
             }
         }
     }
 
-    /// Passes the answer to a request on.
     pub fn handle_response(
         &mut self,
         request: &LeaseRequest,
@@ -85,7 +83,7 @@ impl SimulatedCandidate {
         self.candidate.answered(&request, started, answer, now);
     }
 
-    /// Passes an event of the watch on. `None` means that the Lease was deleted.
+    /// Delivers a watch event. `None` means that the Lease was deleted.
     pub fn observe_lease(&mut self, stored: Option<&StoredLease>, now: LocalTime) {
         match stored {
             Some(stored) => self.candidate.observed(record(stored), self.clock(now)),
@@ -98,12 +96,12 @@ impl SimulatedCandidate {
         self.candidate.leads(self.clock(now))
     }
 
-    /// The candidate's epoch.
     pub fn epoch(&self) -> u64 {
         self.candidate.epoch()
     }
 
-    /// Steps down and returns the request for that.
+    /// Ends the term and returns the request that releases the Lease. `None` if the candidate cannot step
+    /// down.
     pub fn step_down(&mut self, now: LocalTime) -> Option<LeaseRequest> {
         let clock = self.clock(now);
         let request = self.candidate.step_down(None, clock).ok()?;

@@ -1,13 +1,14 @@
-//! `matriarch-elector-sim`: runs seeds, shows one, or switches rules off.
+//! The command line of `matriarch-elector-sim`: runs many seeds, traces one, or checks that mutations are
+//! detected.
 
 use anyhow::{Context, ensure};
 use clap::Parser;
 use elector_sim::run::measure_failover;
-use elector_sim::{Mutation, Outcome, WorldKind, run_seed};
+use elector_sim::{ElectionMutation, ElectionOutcome, WorldKind, run_seed};
 use sim::parallel;
 
-/// The number of seeds after which a mutation counts as not detected.
-const SEARCH: u64 = 1500;
+/// A mutation counts as undetected if none of this many seeds finds a violation.
+const SEEDS_PER_MUTATION: u64 = 1500;
 
 /// Seeded simulator of the generic leader election.
 #[derive(Debug, Parser)]
@@ -17,13 +18,13 @@ struct Arguments {
     /// How many seeds to run.
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Shows one seed.
+    /// Prints every event of this one seed.
     #[arg(long)]
     seed: Option<u64>,
     /// With --seed: the mutation to apply.
     #[arg(long)]
     mutation: Option<String>,
-    /// With --seed: only answers get lost (E4).
+    /// With --seed: injects no faults other than lost answers and late watch events (E4).
     #[arg(long)]
     gentle: bool,
     /// Switches each rule off in turn and prints the invariant that detects it.
@@ -34,7 +35,7 @@ struct Arguments {
     fail_over: bool,
 }
 
-pub(crate) fn run_task() -> anyhow::Result<()> {
+pub(crate) fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     if let Some(seed) = arguments.seed {
         return show_seed(seed, &arguments);
@@ -53,8 +54,9 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     ] {
         let (outcomes, _) =
             parallel::all(parallel::cores(), count, |seed| run_seed(seed, kind, None, false), |_| false);
-        let sum =
-            |value: fn(&Outcome) -> u64| outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>();
+        let sum = |value: fn(&ElectionOutcome) -> u64| {
+            outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>()
+        };
         for (seed, outcome) in &outcomes {
             if let Some(violation) = &outcome.violation {
                 failed += 1;
@@ -71,16 +73,14 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
 
 fn show_seed(seed: u64, arguments: &Arguments) -> anyhow::Result<()> {
     let mutation = match &arguments.mutation {
-        Some(name) => Some(Mutation::named(name).with_context(|| {
-            let names: Vec<&str> = Mutation::all().iter().map(|mutation| mutation.name).collect();
+        Some(name) => Some(ElectionMutation::named(name).with_context(|| {
+            let names: Vec<&str> = ElectionMutation::all().iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?),
         None => None,
     };
-    let kind = mutation
-        .map_or(if arguments.gentle { WorldKind::Gentle } else { WorldKind::Chaos }, |mutation| {
-            mutation.kind
-        });
+    let default_kind = if arguments.gentle { WorldKind::Gentle } else { WorldKind::Chaos };
+    let kind = mutation.map_or(default_kind, |mutation| mutation.kind);
     let outcome = run_seed(seed, kind, mutation, true);
     for line in &outcome.trace {
         println!("{line}");
@@ -92,21 +92,22 @@ fn show_seed(seed: u64, arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 /// Finds the first seed that violates an invariant.
-fn find_violation(count: u64, world: impl Fn(u64) -> Outcome + Sync) -> Option<(u64, String)> {
+fn find_violation(count: u64, world: impl Fn(u64) -> ElectionOutcome + Sync) -> Option<(u64, String)> {
     let (outcomes, _) =
         parallel::all(parallel::cores(), count, |seed| world(seed).violation, Option::is_some);
     outcomes.into_iter().find_map(|(seed, violation)| Some((seed, violation?)))
 }
 
 fn test_mutations() -> anyhow::Result<()> {
-    let all = Mutation::all();
+    let all = ElectionMutation::all();
     let mut missed = Vec::new();
     for mutation in &all {
-        let found = find_violation(SEARCH, |seed| run_seed(seed, mutation.kind, Some(*mutation), false));
+        let found =
+            find_violation(SEEDS_PER_MUTATION, |seed| run_seed(seed, mutation.kind, Some(*mutation), false));
         if let Some((seed, violation)) = found {
             println!("{:<26} seed {seed:>4}: {violation}", mutation.name);
         } else {
-            println!("{:<26} not caught in {SEARCH} seeds", mutation.name);
+            println!("{:<26} not caught in {SEEDS_PER_MUTATION} seeds", mutation.name);
             missed.push(mutation.name);
         }
     }

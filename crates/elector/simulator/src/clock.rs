@@ -1,4 +1,5 @@
-//! A machine's two clocks: boot time, whose rate is bounded, and wall time, which may step.
+//! Simulates a machine's two clocks: boot time, which may run slightly fast or slow, and wall time, which may
+//! also jump.
 
 use ha::Instant;
 
@@ -11,11 +12,14 @@ pub struct LocalTime {
     pub wall: u64,
 }
 
-/// Both clocks of one machine.
+/// Both clocks of one machine. All times are in nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
+    /// The true time of the last change of rate.
     real: u64,
+    /// The boot time at `real`.
     boot: u64,
+    /// The rate of both clocks. At 1000 they are exact.
     permille: u64,
     wall_offset: u64,
 }
@@ -48,7 +52,7 @@ impl Clock {
         self.wall_offset = now.wall.wrapping_sub(real);
     }
 
-    /// Sets the wall clock.
+    /// Makes the wall clock jump.
     pub fn step_wall(&mut self, offset: u64) {
         self.wall_offset = offset;
     }

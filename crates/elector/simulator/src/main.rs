@@ -1,7 +1,7 @@
-//! The simulator of the generic leader election as a program.
+//! The entry point of `matriarch-elector-sim`.
 
 mod cli;
 
 fn main() -> anyhow::Result<()> {
-    cli::run_task()
+    cli::main()
 }

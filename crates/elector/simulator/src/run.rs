@@ -2,50 +2,50 @@
 
 use sim::dice::SECOND;
 
-use crate::mutation::Mutation;
-use crate::world::{FAULTS, RECOVERY, World, WorldKind};
+use crate::mutation::ElectionMutation;
+use crate::world::{FAULTS, LeaseWorld, RECOVERY, WorldKind};
 
-/// The result of a seed.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct ElectionOutcome {
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// Events handled.
     pub events: u64,
-    /// The number of terms.
     pub terms: u64,
-    /// All events, if they were requested.
+    /// One line for each event, if tracing is on.
     pub trace: Vec<String>,
 }
 
-/// The time at the end in which nothing may change.
+/// The last phase of a run, in which the leader must not change (E3).
 const REST: u64 = 30 * SECOND;
-/// The largest number of writes in [`REST`]: renewals with the shortest TTL, 5 s, on a fast clock, and a few others.
-const RENEWALS: u64 = 30;
+/// Allows for renewals with the shortest TTL, 5 s, on a fast clock, plus a few other writes (E5).
+const MAX_WRITES_AT_REST: u64 = 30;
 
-/// Runs one seed.
-pub fn run_seed(seed: u64, kind: WorldKind, mutation: Option<Mutation>, trace: bool) -> Outcome {
-    let mut world = World::new(seed, kind, mutation, trace);
+pub fn run_seed(
+    seed: u64,
+    kind: WorldKind,
+    mutation: Option<ElectionMutation>,
+    trace: bool,
+) -> ElectionOutcome {
+    let mut world = LeaseWorld::new(seed, kind, mutation, trace);
     let mut rest = None;
     while world.violation.is_none() && world.now < FAULTS + RECOVERY && world.step() {
         if rest.is_none() && world.now > FAULTS + RECOVERY - REST {
-            rest = Some((world.terms, world.api_server.request_counts));
+            rest = Some((world.terms, world.api_server.writes, world.api_server.reads));
         }
     }
     if world.violation.is_none() {
-        let (terms, (writes, reads)) = rest.unwrap_or_default();
+        let (terms, writes, reads) = rest.unwrap_or_default();
         if world.leaders().is_empty() {
             world.report_violation("E3: nobody leads");
         } else if world.terms != terms {
             world.report_violation("E3: leaders change although nothing breaks any more");
         }
-        let (written, read) =
-            (world.api_server.request_counts.0 - writes, world.api_server.request_counts.1 - reads);
-        if written > RENEWALS || read > RENEWALS / 3 {
+        let (written, read) = (world.api_server.writes - writes, world.api_server.reads - reads);
+        if written > MAX_WRITES_AT_REST || read > MAX_WRITES_AT_REST / 3 {
             world.report_violation(&format!("E5: {written} writes and {read} reads in 30 s of rest"));
         }
     }
-    Outcome {
+    ElectionOutcome {
         violation: world.violation.take(),
         events: world.events,
         terms: world.terms,
@@ -53,16 +53,21 @@ pub fn run_seed(seed: u64, kind: WorldKind, mutation: Option<Mutation>, trace: b
     }
 }
 
-/// Nanoseconds between a leader that steps down or crashes and the next one.
+/// Returns the nanoseconds from a leader's step-down or crash until another candidate leads.
 pub fn measure_failover(seed: u64, crash: bool) -> Option<u64> {
-    let mut world = World::new(seed, WorldKind::Calm, None, false);
+    let mut world = LeaseWorld::new(seed, WorldKind::Calm, None, false);
     let at = FAULTS / 2 + seed % 40 * SECOND / 10;
     while world.now < at && world.step() {}
     let leader = *world.leaders().first()?;
     if crash {
         world.kill(leader);
     } else {
-        while !world.try_step_down(leader) && world.step() {}
+        loop {
+            world.step_down(leader);
+            if !world.leaders().contains(&leader) || !world.step() {
+                break;
+            }
+        }
     }
     let lost = world.now;
     while world.step() && world.now < FAULTS + RECOVERY {

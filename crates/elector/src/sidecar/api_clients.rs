@@ -1,5 +1,6 @@
-//! Builds the clients for the API server. They do not retry, since that could take longer than a deadline, and they
-//! read their credentials again when the API server refuses them (`tests/sidecar/credentials.rs`).
+//! Builds the sidecar's clients for the API server. They do not retry, because retries could outlast a
+//! deadline. They read their credentials again when the API server refuses them
+//! (`tests/sidecar/credentials.rs`).
 
 use std::{sync::Arc, time::Duration};
 

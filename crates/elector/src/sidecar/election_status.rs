@@ -1,12 +1,15 @@
 //! The status of the election, as the sidecar reports it.
 //!
-//! All fields come from one snapshot, so that leader and epoch always belong together. It names no leader whose term is
-//! over, and no leader at all if the snapshot is older than the TTL.
+//! All fields come from one snapshot, so leader and epoch always belong together. The status never names a
+//! leader whose term is over, and names no leader at all if the snapshot is older than the TTL.
 
 use std::time::Duration;
 
 use ha::Instant;
-use kubernetes::leader_election::ElectionView;
+use kubernetes::{
+    ErrorClass,
+    leader_election::{ElectionView, Leadership, Problem},
+};
 use serde::Serialize;
 
 /// A candidate.
@@ -20,20 +23,20 @@ pub struct CandidateStatus {
     pub identity: String,
 }
 
-/// The answer at `/status`.
+/// The response body of `/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ElectionStatus {
     /// The name of the leader; empty if there is none or it is unknown.
     pub name: String,
-    /// The name of the candidate that answers.
+    /// The name of this sidecar's candidate.
     #[serde(rename = "self")]
     pub me: String,
-    /// Whether the candidate that answers leads.
+    /// Whether this sidecar's candidate leads.
     pub is_leader: bool,
     /// The last known epoch, which is the fencing token.
     pub epoch: Option<u64>,
-    /// Milliseconds since this status was current.
+    /// Milliseconds since this status was last known to be current.
     pub age: Option<u64>,
     /// Milliseconds until the leader's term ends, unless it renews the Lease.
     pub expires_in: Option<u64>,
@@ -41,7 +44,7 @@ pub struct ElectionStatus {
     pub candidates: Vec<CandidateStatus>,
     /// Whether this status is older than the TTL, so that no leader is named.
     pub stale: bool,
-    /// Describes the last error, if it persists.
+    /// The last error, unless a request has succeeded since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
@@ -50,19 +53,17 @@ pub struct ElectionStatus {
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);
-    // For a leader, its own deadline decides, which is shorter than the TTL.
+    // A leader's view is never stale, because its own deadline ends its term before the TTL is over.
     let ttl = view.ttl.unwrap_or_default().max(ttl);
     let stale = !is_leader && age.is_none_or(|age| age > ttl);
     let own = match view.leadership {
-        kubernetes::leader_election::Leadership::Leading { until, epoch } if is_leader => {
-            Some((until, epoch))
-        }
+        Leadership::Leading { until, epoch } if is_leader => Some((until, epoch)),
         _ => None,
     };
     let leader = match (&own, &view.holder) {
         (Some(_), _) => Some(me),
-        // The Lease may still name this candidate, an earlier start of it, or another pod of the same name. An
-        // application that sees its own name would act as the leader, so name nobody.
+        // The Lease may still name this candidate, an earlier start of it, or another pod of the same name.
+        // An application that sees its own name would act as the leader, so report no leader.
         (None, Some((_, name))) if name == me => None,
         _ if stale => None,
         _ => view.leader(now),
@@ -90,16 +91,15 @@ pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> 
 }
 
 /// Describes an error in one sentence, with what to do if that is known.
-pub fn describe_problem(problem: &kubernetes::leader_election::Problem) -> String {
-    use kubernetes::ErrorClass;
-    let kubernetes::leader_election::Problem { class, verb, message } = problem;
+pub fn describe_problem(problem: &Problem) -> String {
+    let Problem { class, verb, message } = problem;
     match class {
         ErrorClass::Denied => format!(
             "the API server refuses to {verb} the Lease: {message} (the candidate's service account needs get, list, watch and update on this Lease, and create unless it is made beforehand)"
         ),
         ErrorClass::NotFound => format!("the Lease cannot be made: {message}"),
         ErrorClass::Invalid => {
-            format!("the API server takes the request to {verb} the Lease for wrong: {message}")
+            format!("the API server rejects the request to {verb} the Lease as invalid: {message}")
         }
         _ => format!("no answer to {verb} the Lease: {message}"),
     }
@@ -110,7 +110,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl ElectionStatus {
-    /// The fields whose change ends a wait.
+    /// The fields that `/wait` and `/events` watch for changes.
     pub fn leader_state(&self) -> (&str, Option<u64>, bool) {
         (&self.name, self.epoch, self.is_leader)
     }
@@ -119,7 +119,6 @@ impl ElectionStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kubernetes::leader_election::Leadership;
 
     const TTL: Duration = Duration::from_secs(10);
 
@@ -144,16 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn an_old_view_names_nobody_and_says_so() {
+    fn a_stale_view_names_no_leader() {
         let long = ElectionView { expires: Some(second(500)), ..view("web-1") };
         assert!(!status_of(&long, "web-0", TTL, second(20)).stale);
         let old = status_of(&long, "web-0", TTL, second(21));
         assert_eq!((old.stale, old.name.as_str(), old.expires_in), (true, "", None));
-        assert!(status_of(&ElectionView::default(), "web-0", TTL, second(1)).stale, "what was never seen");
+        assert!(status_of(&ElectionView::default(), "web-0", TTL, second(1)).stale, "no answer yet");
     }
 
     #[test]
-    fn one_is_leader_by_the_own_deadline_and_not_by_the_record() {
+    fn leadership_ends_at_the_own_deadline_whatever_the_lease_says() {
         let leading =
             ElectionView { leadership: Leadership::Leading { until: second(18), epoch: 7 }, ..view("web-0") };
         let before = status_of(&leading, "web-0", TTL, second(17));

@@ -1,5 +1,5 @@
-//! Runs the commands of `--run` and of the hooks under a watchdog, which ends them with all their children before the
-//! deadline.
+//! Runs the commands of `--run` and of the hooks under a watchdog, which ends them and all their children
+//! before the leader's deadline.
 
 use std::{io, process::Stdio, time::Duration};
 
@@ -13,7 +13,7 @@ use tokio::{
 use super::watchdog::{WATCHDOG, WatchdogMessage};
 use crate::{elector::ElectorHandle, lead::Lead};
 
-/// What a command learns about the election from its environment variables.
+/// The facts about the election that a command gets in environment variables.
 #[derive(Debug, Clone)]
 pub struct CommandContext {
     /// The name of the election.
@@ -65,7 +65,8 @@ impl GuardedCommand {
         let _ = self.input.write_all(message.to_string().as_bytes()).await;
     }
 
-    /// Waits until the command has ended with all its children. Returns its exit code, or 128 plus the signal.
+    /// Waits until the command has ended with all its children. Returns its exit code, or 128 plus the
+    /// signal.
     ///
     /// # Errors
     /// If the watchdog cannot be observed.
@@ -80,7 +81,7 @@ pub fn deadline_margin(ttl: Duration) -> Duration {
     (ttl / 50).clamp(Duration::from_millis(20), Duration::from_millis(200))
 }
 
-/// The instant `by` before `at`.
+/// Subtracts `by` from `at`.
 pub fn earlier(at: Instant, by: Duration) -> Instant {
     Instant(at.0.saturating_sub(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
 }
@@ -94,8 +95,8 @@ pub struct CommandTimes {
     pub grace: Duration,
 }
 
-/// Runs the command while `lead` holds. Returns its exit code if it has ended by itself, or `None` if the term has
-/// ended it.
+/// Runs the command while the term lasts. Returns the exit code if the command ended by itself, or `None` if
+/// it was stopped because the term ended.
 ///
 /// # Errors
 /// If the command cannot be started or observed.
@@ -108,8 +109,8 @@ pub async fn run_while(
     let margin = deadline_margin(times.ttl);
     let Some(until) = lead.until() else { return Ok(None) };
     // If the Lease is not renewed, the command gets SIGTERM a fifth of the TTL before the deadline.
-    let last_call = (times.ttl / 5).min(times.grace);
-    let mut running = GuardedCommand::start(words, context, earlier(until, margin), last_call).await?;
+    let deadline_grace = (times.ttl / 5).min(times.grace);
+    let mut running = GuardedCommand::start(words, context, earlier(until, margin), deadline_grace).await?;
     let mut ended = false;
     loop {
         tokio::select! {
@@ -128,8 +129,8 @@ pub async fn run_while(
     }
 }
 
-/// Runs the command of `--run` whenever this pod leads. Returns its exit code once it ends by itself; the sidecar then
-/// ends with the same code.
+/// Runs the command of `--run` whenever this pod leads. Returns its exit code once it ends by itself; the
+/// sidecar then ends with the same code.
 ///
 /// # Errors
 /// If the command cannot be started.
@@ -149,6 +150,6 @@ pub async fn run_while_elected(
             tracing::info!(command = ?words, code, "the command ended by itself");
             return Ok(code);
         }
-        tracing::info!(command = ?words, "the command was ended with the term");
+        tracing::info!(command = ?words, "the command was stopped because the term ended");
     }
 }

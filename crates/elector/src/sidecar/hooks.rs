@@ -1,7 +1,7 @@
-//! Runs the user's commands when this pod begins to lead and when it begins to follow.
+//! Runs the user's commands when this pod becomes the leader and when it becomes a follower.
 //!
-//! Two commands never run at the same time: one has ended, with all its children, before the next one starts and before
-//! the Lease is released.
+//! The two commands never overlap. A command and all its children have ended before the next command starts
+//! and before the Lease is released.
 
 use std::time::Duration;
 
@@ -14,8 +14,7 @@ use super::{
 };
 use crate::elector::ElectorHandle;
 
-/// The longest run time of the command of `--exec-on-follow`.
-const FOLLOW: Duration = Duration::from_secs(30);
+const FOLLOW_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The commands of `--exec-on-lead` and `--exec-on-follow`.
 #[derive(Debug, Clone)]
@@ -51,10 +50,10 @@ impl Hooks {
                 match guarded_command::run_while(&mut lead, &words.0, &context, times).await {
                     Ok(Some(0) | None) => {}
                     Ok(Some(code)) => {
-                        tracing::warn!(command = ?words.0, code, "the command for leading failed");
+                        tracing::warn!(command = ?words.0, code, "the command of --exec-on-lead failed");
                     }
                     Err(error) => {
-                        tracing::warn!(command = ?words.0, %error, "the command for leading did not start");
+                        tracing::warn!(command = ?words.0, %error, "the command of --exec-on-lead did not start");
                     }
                 }
             }
@@ -67,15 +66,15 @@ impl Hooks {
 
     async fn run_follow_command(&self, context: &CommandContext) {
         let Some(words) = &self.follow else { return };
-        let until = boottime().after(FOLLOW);
+        let until = boottime().after(FOLLOW_COMMAND_TIMEOUT);
         let ran = async {
             GuardedCommand::start(&words.0, context, until, Duration::from_secs(1)).await?.wait().await
         };
         match ran.await {
             Ok(0) => {}
-            Ok(code) => tracing::warn!(command = ?words.0, code, "the command for following failed"),
+            Ok(code) => tracing::warn!(command = ?words.0, code, "the command of --exec-on-follow failed"),
             Err(error) => {
-                tracing::warn!(command = ?words.0, %error, "the command for following did not start");
+                tracing::warn!(command = ?words.0, %error, "the command of --exec-on-follow did not start");
             }
         }
     }

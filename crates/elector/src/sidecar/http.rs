@@ -1,7 +1,8 @@
-//! The HTTP interface: the name of the leader at any path, everything at `/status`, and two ways to wait for a change.
+//! The sidecar's HTTP interface: the full status at `/status`, changes at `/wait` and `/events`, and the
+//! leader's name at any path without another meaning.
 //!
-//! Every answer comes from one snapshot, without a request to the API server. It names no leader whose term is over. If
-//! the snapshot is older than the TTL, the answer has the status 503.
+//! Every response comes from one local snapshot, without a request to the API server. It never names a leader
+//! whose term is over. If the snapshot is older than the TTL, the status code is 503.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,18 +28,18 @@ use super::{
 };
 use crate::elector::{ElectorHandle, StepDownError};
 
-/// The longest and the default wait at `/wait`.
-const WAIT: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(60));
+const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// The limit of idle connections, and also of those that wait at `/wait` and `/events`.
-const CONNECTIONS: usize = 512;
+/// Limits idle connections, and also those that wait at `/wait` and `/events`.
+const MAX_CONNECTIONS: usize = 512;
 
 /// Reports the status of the election.
 #[derive(Debug, Clone)]
-pub struct StatusReporter(Arc<Inner>);
+pub struct StatusReporter(Arc<ReporterState>);
 
 #[derive(Debug)]
-struct Inner {
+struct ReporterState {
     handle: ElectorHandle,
     view: watch::Receiver<ElectionView>,
     me: String,
@@ -48,7 +49,7 @@ struct Inner {
 }
 
 impl StatusReporter {
-    /// Reports as the candidate `me`.
+    /// Creates a reporter for the candidate named `me`.
     pub fn new(
         handle: ElectorHandle,
         me: String,
@@ -57,7 +58,7 @@ impl StatusReporter {
         remote_step_down: bool,
     ) -> Self {
         let view = handle.view();
-        Self(Arc::new(Inner { handle, view, me, ttl, metrics, remote_step_down }))
+        Self(Arc::new(ReporterState { handle, view, me, ttl, metrics, remote_step_down }))
     }
 
     /// The current status.
@@ -65,7 +66,8 @@ impl StatusReporter {
         status_of(&self.0.view.borrow(), &self.0.me, self.0.ttl, boottime())
     }
 
-    /// Waits until [`ElectionStatus::leader_state`] differs from that of `before`, and returns the new status.
+    /// Waits until [`ElectionStatus::leader_state`] differs from that of `before`, and returns the new
+    /// status.
     pub async fn wait_for_change(&self, before: &ElectionStatus) -> ElectionStatus {
         let mut view = self.0.view.clone();
         view.mark_changed();
@@ -74,7 +76,7 @@ impl StatusReporter {
             if now.leader_state() != before.leader_state() {
                 return now;
             }
-            // The term of a leader can end without a change of the view.
+            // A term can expire without any change of the view, so also wake up at its end.
             let over = now.expires_in.map_or(self.0.ttl, Duration::from_millis) + Duration::from_millis(1);
             tokio::select! {
                 changed = view.changed() => if changed.is_err() { tokio::time::sleep(over).await },
@@ -86,7 +88,7 @@ impl StatusReporter {
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, reporter: StatusReporter) -> Infallible {
-    listener::http::serve(listener, router(reporter), CONNECTIONS).await
+    listener::http::serve(listener, router(reporter), MAX_CONNECTIONS).await
 }
 
 fn router(reporter: StatusReporter) -> Router {
@@ -99,11 +101,11 @@ fn router(reporter: StatusReporter) -> Router {
         .route("/wait", get(wait))
         .route("/events", get(events))
         .route("/step-down", post(step_down))
-        .fallback(name)
+        .fallback(leader_name)
         .with_state(reporter)
 }
 
-/// The status as headers, for scripts.
+/// Repeats the status in response headers, which shell scripts can read without a JSON parser.
 fn headers(status: &ElectionStatus) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
@@ -116,7 +118,7 @@ fn headers(status: &ElectionStatus) -> HeaderMap {
         ("x-expires-in-ms", number(status.expires_in)),
     ];
     for (name, value) in values {
-        // A name may have characters other than ASCII.
+        // `from_str` would refuse a name with non-ASCII characters.
         if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
@@ -130,7 +132,7 @@ fn status_code(status: &ElectionStatus) -> StatusCode {
 }
 
 /// Answers `{"name": …}` at any other path, as the older sidecar does.
-async fn name(State(reporter): State<StatusReporter>, method: Method) -> Response {
+async fn leader_name(State(reporter): State<StatusReporter>, method: Method) -> Response {
     if method != Method::GET && method != Method::HEAD {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
@@ -174,20 +176,21 @@ async fn metrics(State(reporter): State<StatusReporter>) -> Response {
 }
 
 #[derive(Debug, Deserialize)]
-struct Wait {
+struct WaitQuery {
     epoch: Option<u64>,
     /// The timeout in seconds.
     timeout: Option<u64>,
 }
 
-/// Answers at once if the epoch differs from that in the request, otherwise at the next change or after the timeout.
-async fn wait(State(reporter): State<StatusReporter>, Query(asked): Query<Wait>) -> Response {
+/// Answers at once if the epoch differs from that in the request, otherwise at the next change or after the
+/// timeout.
+async fn wait(State(reporter): State<StatusReporter>, Query(query): Query<WaitQuery>) -> Response {
     let before = reporter.status();
-    if asked.epoch.is_some() && asked.epoch != before.epoch {
+    if query.epoch.is_some() && query.epoch != before.epoch {
         return status_response(&before);
     }
-    let bound = asked.timeout.map_or(WAIT.1, Duration::from_secs).min(WAIT.0);
-    match tokio::time::timeout(bound, reporter.wait_for_change(&before)).await {
+    let timeout = query.timeout.map_or(DEFAULT_WAIT, Duration::from_secs).min(MAX_WAIT);
+    match tokio::time::timeout(timeout, reporter.wait_for_change(&before)).await {
         Ok(status) => status_response(&status),
         Err(_) => status_response(&reporter.status()),
     }
@@ -211,7 +214,7 @@ fn leader_events(reporter: StatusReporter) -> impl Stream<Item = Result<Event, I
 }
 
 #[derive(Debug, Deserialize)]
-struct StepDown {
+struct StepDownQuery {
     /// The name of the next leader.
     to: Option<String>,
 }
@@ -219,16 +222,16 @@ struct StepDown {
 async fn step_down(
     State(reporter): State<StatusReporter>,
     ConnectInfo(from): ConnectInfo<SocketAddr>,
-    Query(asked): Query<StepDown>,
+    Query(query): Query<StepDownQuery>,
 ) -> Response {
     if !from.ip().to_canonical().is_loopback() && !reporter.0.remote_step_down {
-        let why = "only the pod itself may ask for that (--allow-remote-step-down)\n";
+        let why = "only the pod itself may request a step-down (--allow-remote-step-down)\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
-    let asked_at = Instant::now();
-    match reporter.0.handle.step_down(asked.to.as_deref()).await {
+    let started = Instant::now();
+    match reporter.0.handle.step_down(query.to.as_deref()).await {
         Ok(()) => {
-            tracing::info!(%from, to = asked.to, took = ?asked_at.elapsed(), "stepped down on request");
+            tracing::info!(%from, to = query.to, took = ?started.elapsed(), "stepped down on request");
             (StatusCode::OK, "released\n").into_response()
         }
         Err(error @ StepDownError::NotInOffice(_)) => {

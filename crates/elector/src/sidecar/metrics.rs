@@ -15,7 +15,7 @@ use telemetry::metrics::Metrics;
 use super::election_status::ElectionStatus;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Request {
+struct ElectorRequestLabels {
     verb: &'static str,
     resource: &'static str,
     status: u32,
@@ -32,7 +32,7 @@ pub struct ElectorMetrics {
     candidates: Gauge,
     refused: Gauge,
     changes: Counter<u64, AtomicU64>,
-    requests: Family<Request, Counter>,
+    requests: Family<ElectorRequestLabels, Counter>,
     last_epoch: Arc<AtomicU64>,
 }
 
@@ -86,7 +86,7 @@ impl ElectorMetrics {
         self.registry.text()
     }
 
-    /// Counts an epoch unless it is the last known one.
+    /// Counts a change of leader if `epoch` differs from the last one seen.
     pub fn count_epoch(&self, epoch: Option<u64>) {
         if let Some(epoch) = epoch
             && self.last_epoch.swap(epoch, Ordering::Relaxed) != epoch
@@ -99,7 +99,7 @@ impl ElectorMetrics {
 impl RequestObserver for ElectorMetrics {
     fn request_ended(&self, request: ApiRequest) {
         let status = request.status.map_or(0, u32::from);
-        let request = Request { verb: request.verb, resource: request.resource, status };
+        let request = ElectorRequestLabels { verb: request.verb, resource: request.resource, status };
         self.requests.get_or_create(&request).inc();
     }
 

@@ -1,8 +1,8 @@
-//! The sidecar's command line, which has all options of the older sidecar that this one replaces.
+//! The sidecar's command line, which accepts all options of the older sidecar that this one replaces.
 //!
-//! Manifests of the older one work with only the image changed (`tests::old_manifests_are_understood`). So underscores
-//! count as hyphens, one leading hyphen as two, switches may have `=true`, and options of its logging library are
-//! ignored.
+//! Manifests for the older sidecar must work with only the image changed
+//! (`tests::old_manifests_are_understood`). Therefore underscores count as hyphens, one leading hyphen counts
+//! as two, switches accept `=true`, and the options of its logging library are ignored.
 
 use std::{
     ffi::OsString,
@@ -14,11 +14,11 @@ use std::{
 
 use clap::{ArgAction, Parser};
 
-/// Elects a leader among the pods of any application and tells it by HTTP.
+/// Elects a leader among the pods of any application and reports it over HTTP.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "matriarch-elector", version)]
 pub struct Options {
-    /// The name of the election: of the Lease that the candidates share.
+    /// The name of the election, which is the name of the Lease that the candidates share.
     #[arg(long, env = "MATRIARCH_ELECTOR_ELECTION")]
     pub election: String,
     /// The name of this candidate in the election. By default the name of the pod.
@@ -30,52 +30,54 @@ pub struct Options {
     /// How long a leader may be silent before another takes over, such as 10s or 1m30s; from 1s to 1h.
     #[arg(long, env = "MATRIARCH_ELECTOR_TTL", default_value = "10s", value_parser = parse_duration)]
     pub ttl: Duration,
-    /// Address of the answers; an empty one for none.
+    /// The address that the HTTP interface listens on. An empty value turns it off.
     #[arg(long, env = "MATRIARCH_ELECTOR_HTTP", default_value = ":4040")]
     pub http: ListenAddress,
-    /// Uses the pod's service account and nothing else.
+    /// Uses only the pod's service account, never a kubeconfig.
     #[arg(long, env = "MATRIARCH_ELECTOR_USE_CLUSTER_CREDENTIALS", action = ArgAction::Set, num_args = 0..=1,
         require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub use_cluster_credentials: bool,
-    /// A kubeconfig; the environment's, else the pod's service account, when left out.
+    /// The kubeconfig to use. Defaults to the one of the environment, or else to the pod's service account.
     #[arg(long, env = "MATRIARCH_ELECTOR_KUBECONFIG", conflicts_with = "use_cluster_credentials")]
     pub kubeconfig: Option<PathBuf>,
-    /// A context of the kubeconfig; its current one when left out.
+    /// The context of the kubeconfig. Defaults to its current context.
     #[arg(long, env = "MATRIARCH_ELECTOR_CONTEXT", requires = "kubeconfig")]
     pub context: Option<String>,
-    /// The higher, the sooner this candidate takes a free Lease. 0: it only watches and never leads.
+    /// Candidates with a higher priority acquire a free Lease first. With 0, this candidate only watches and
+    /// never leads.
     #[arg(long, env = "MATRIARCH_ELECTOR_PRIORITY", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub priority: u32,
-    /// Lets others than the pod itself ask for a step-down.
+    /// Accepts POST /step-down from outside the pod, too.
     #[arg(long, env = "MATRIARCH_ELECTOR_ALLOW_REMOTE_STEP_DOWN", action = ArgAction::Set, num_args = 0..=1,
         require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub allow_remote_step_down: bool,
-    /// Labels this pod with KEY=LEADER while it leads and KEY=FOLLOWER while it does not. Needs `POD_NAME` and
-    /// `POD_UID`.
+    /// Labels this pod with KEY=LEADER while it leads and KEY=FOLLOWER while it does not. Needs `POD_NAME`
+    /// and `POD_UID`.
     #[arg(long, env = "MATRIARCH_ELECTOR_LABEL_PODS", value_name = "KEY=LEADER,FOLLOWER")]
     pub label_pods: Option<PodLabel>,
-    /// Points this Service, which has no selector, at the leader. Needs `POD_NAME`,
-    /// `POD_UID`, `POD_IP` and `NODE_NAME`.
+    /// Points this Service, which must have no selector, at the leader. Needs `POD_NAME`, `POD_UID`, `POD_IP`
+    /// and `NODE_NAME`.
     #[arg(long, env = "MATRIARCH_ELECTOR_SERVICE")]
     pub service: Option<String>,
-    /// A command for when this pod begins to lead, ended with all its children when that is over. No shell: words
-    /// between spaces, or a JSON list of strings.
+    /// A command to run when this pod becomes the leader. It is stopped, with all its children, when the term
+    /// ends. No shell is used: write words separated by spaces, or a JSON list of strings.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_LEAD", value_name = "COMMAND")]
     pub exec_on_lead: Option<CommandWords>,
-    /// A command for when this pod begins to follow, at its start too.
+    /// A command to run when this pod becomes a follower, including at startup.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_FOLLOW", value_name = "COMMAND")]
     pub exec_on_follow: Option<CommandWords>,
-    /// How long the command of --run may take to end after SIGTERM; never beyond the deadline.
+    /// How long the command of --run may take to exit after SIGTERM. It is killed at the leader's deadline in
+    /// any case.
     #[arg(long, env = "MATRIARCH_ELECTOR_RUN_GRACE", default_value = "5s", value_parser = parse_duration)]
     pub run_grace: Duration,
-    /// A command that runs only while this pod leads. Takes everything after it; from the environment as
-    /// --exec-on-lead.
+    /// A command that runs only while this pod leads. All remaining arguments belong to it. Can also be set
+    /// in `MATRIARCH_ELECTOR_RUN`, in the format of --exec-on-lead.
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", trailing_var_arg = true)]
     pub run: Vec<String>,
     /// The pod's name.
     #[arg(long, env = "POD_NAME")]
     pub pod_name: Option<String>,
-    /// The pod's UID: a name alone is no identity.
+    /// The pod's UID, which distinguishes it from other pods of the same name.
     #[arg(long, env = "POD_UID")]
     pub pod_uid: Option<String>,
     /// The pod's addresses.
@@ -85,12 +87,13 @@ pub struct Options {
     #[arg(long, env = "NODE_NAME")]
     pub node_name: Option<String>,
     #[command(flatten)]
-    ignored: Ignored,
+    ignored: IgnoredLogOptions,
 }
 
-/// Options of the old sidecar's logging library: taken, so that manifests need no change, and ignored.
+/// Options of the older sidecar's logging library. They are accepted and ignored, so that manifests need no
+/// change.
 #[derive(Debug, Clone, clap::Args)]
-struct Ignored {
+struct IgnoredLogOptions {
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     alsologtostderr: Option<String>,
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -132,31 +135,32 @@ impl Options {
     }
 }
 
-/// Replaces `_` by `-` in the names of options, and one leading hyphen by two. Leaves the command of `--run` unchanged.
+/// Replaces `_` by `-` in the names of options, and one leading hyphen by two. Leaves the command of `--run`
+/// unchanged.
 pub fn normalise_options(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut rest = false;
-    let mut spelled = Vec::new();
-    for (place, argument) in arguments.into_iter().enumerate() {
-        let text = argument.to_str().filter(|_| place > 0 && !rest);
+    let mut after_run = false;
+    let mut normalized = Vec::new();
+    for (index, argument) in arguments.into_iter().enumerate() {
+        let text = argument.to_str().filter(|_| index > 0 && !after_run);
         let Some(bare) = text.and_then(|text| text.strip_prefix('-')) else {
-            spelled.push(argument);
+            normalized.push(argument);
             continue;
         };
         let bare = bare.strip_prefix('-').unwrap_or(bare);
         let (name, value) = bare.split_once('=').map_or((bare, None), |(name, value)| (name, Some(value)));
         if name.len() < 2 {
-            spelled.push(argument);
+            normalized.push(argument);
             continue;
         }
         let name = name.replace('_', "-");
-        rest = name == "run";
+        after_run = name == "run";
         let text = match value {
             Some(value) => format!("--{name}={value}"),
             None => format!("--{name}"),
         };
-        spelled.push(text.into());
+        normalized.push(text.into());
     }
-    spelled
+    normalized
 }
 
 /// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `10s`.
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_use_the_syntax_of_go() {
         for (text, millis) in
             [("10s", 10_000), ("1m30s", 90_000), ("500ms", 500), ("1.5s", 1500), ("1h", 3_600_000), ("0", 0)]
         {

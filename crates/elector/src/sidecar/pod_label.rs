@@ -1,8 +1,8 @@
-//! Labels the own pod with its role, for people and selectors. The election does not read the label.
+//! Labels the sidecar's pod with its role, for users and selectors. The election does not read the label.
 //!
-//! The pod is labelled as the leader only after it has won the election, and the label changes back before the Lease is
-//! released. A pod that dies keeps its last label until it is deleted, so route by `--service` or by HTTP, not by
-//! labels.
+//! The pod gets the leader label only after it has won the election, and loses it before the Lease is
+//! released. A pod that dies keeps its last label until it is deleted, so route traffic by `--service` or by
+//! HTTP, not by labels.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // Try once before the Lease is released, and then until it succeeds.
+        // Delay the release of the Lease by at most one call. If that fails, keep trying after the release.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);
@@ -53,7 +53,7 @@ pub async fn keep_current(
     }
 }
 
-/// Repeats the request until the label is set.
+/// Retries until the label is set, or until the pod turns out to have been replaced.
 async fn set_label(calls: &Calls, pod: &OwnPod, label: &PodLabel, leads: bool, retry: Duration) {
     let value = if leads { &label.leader } else { &label.follower };
     let mut is_reported = false;

@@ -1,6 +1,6 @@
 //! Starts the sidecar's parts, and ends them in order.
 
-use std::{convert::Infallible, future::Future, process::ExitCode, sync::Arc};
+use std::{convert::Infallible, process::ExitCode, sync::Arc};
 
 use anyhow::Context as _;
 use kubernetes::Calls;
@@ -24,7 +24,7 @@ use crate::{Elector, Settings, elector::ElectorHandle};
 /// If the options are invalid, or something cannot be started.
 pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
     let name = candidate_name(&options)?;
-    // Check first what needs no API server.
+    // Validate the options and bind the port before building the clients for the API server.
     let mut settings = Settings::new(&options.election, "", &name);
     (settings.ttl, settings.priority, settings.uid) =
         (options.ttl, options.priority, options.pod_uid.clone());
@@ -56,7 +56,7 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
 
     let elector = Elector::start(&clients, settings)?;
     tracing::info!(
-        election = options.election, namespace, id = name, identity = elector.identity(), ttl = ?options.ttl, "standing"
+        election = options.election, namespace, id = name, identity = elector.identity(), ttl = ?options.ttl, "joined the election as a candidate"
     );
     let handle = elector.handle();
     let reporter = StatusReporter::new(
@@ -67,21 +67,21 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
         options.allow_remote_step_down,
     );
 
-    let mut duties = JoinSet::new();
+    let mut tasks = JoinSet::new();
     if let Some((label, pod)) = pod_label {
-        duties.spawn(pod_label::keep_current(calls.clone(), pod, label, handle.clone(), times.renew()));
+        tasks.spawn(pod_label::keep_current(calls.clone(), pod, label, handle.clone(), times.renew()));
     }
     if let Some(pointer) = pointer {
-        duties.spawn(pointer.keep_current(calls.clone(), handle.clone(), times.retry()));
+        tasks.spawn(pointer.keep_current(calls.clone(), handle.clone(), times.retry()));
     }
     let context =
         CommandContext { election: options.election.clone(), leader: String::new(), me: name, epoch: None };
     let command_times = CommandTimes { ttl: options.ttl, grace: options.run_grace };
     let hooks = Hooks { lead: options.exec_on_lead.clone(), follow: options.exec_on_follow.clone() };
     if hooks.lead.is_some() || hooks.follow.is_some() {
-        duties.spawn(hooks.run_commands(handle.clone(), reporter.clone(), context.clone(), command_times));
+        tasks.spawn(hooks.run_commands(handle.clone(), reporter.clone(), context.clone(), command_times));
     }
-    duties.spawn(print_leaders(reporter.clone(), metrics));
+    tasks.spawn(print_leaders(reporter.clone(), metrics));
 
     let mut command = tokio::spawn(run_command(options.run, handle, context, command_times));
     let ended = tokio::select! {
@@ -94,7 +94,7 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
         }
         never = serve_http(listener, reporter) => match never {},
     };
-    // All parts, even the command, end their work with the term.
+    // Leaving ends the term, which makes all tasks stop their work, including the command.
     elector.leave().await;
     ended
 }
@@ -118,7 +118,7 @@ async fn serve_http(listener: Option<TcpListener>, reporter: StatusReporter) -> 
     }
 }
 
-/// The name in `--id`, otherwise that of the pod, otherwise that of the host.
+/// The value of `--id`, or else the pod's name, or else the host name.
 fn candidate_name(options: &Options) -> anyhow::Result<String> {
     if let Some(name) = options.id.clone().or_else(|| options.pod_name.clone()) {
         return Ok(name);

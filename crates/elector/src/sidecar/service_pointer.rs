@@ -1,7 +1,7 @@
 //! Points a Service without a selector at this pod while the pod is the leader.
 //!
-//! Each write replaces exactly the version of the slice whose epoch was compared, so that an older leader never
-//! overwrites a newer one (S5). The endpoints are removed before the Lease is released.
+//! Each write compares the epoch in the EndpointSlice and replaces exactly the version that it compared, so
+//! an older leader never overwrites a newer one (S5). The endpoints are removed before the Lease is released.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -19,7 +19,7 @@ use kubernetes::{
 
 use crate::{elector::ElectorHandle, lead::Lead};
 
-/// Time between two checks of a correct slice, because somebody may change or delete it.
+/// A correct slice is checked again at this interval, because another client may change or delete it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Points a Service at this pod.
@@ -65,7 +65,7 @@ impl ServicePointer {
     ) {
         let mut is_reported = false;
         loop {
-            let mut well = true;
+            let mut succeeded = true;
             for family in self.families() {
                 if !lead.holds() {
                     return;
@@ -80,7 +80,7 @@ impl ServicePointer {
                         tracing::warn!(service = %self.service, epoch = lead.epoch(), %by, "a later leader wrote the slice");
                     }
                     Err(error) => {
-                        well = false;
+                        succeeded = false;
                         if !is_reported {
                             is_reported = true;
                             tracing::warn!(service = %self.service, error = %error.message(), "the Service does not point here yet");
@@ -89,7 +89,7 @@ impl ServicePointer {
                 }
             }
             tokio::select! {
-                () = tokio::time::sleep(if well { CHECK_INTERVAL } else { retry }) => {}
+                () = tokio::time::sleep(if succeeded { CHECK_INTERVAL } else { retry }) => {}
                 () = lead.lost() => return,
             }
         }
@@ -132,7 +132,7 @@ fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<Ro
     let spec = service.spec.clone().unwrap_or_default();
     anyhow::ensure!(
         spec.selector.is_none_or(|selector| selector.is_empty()),
-        "the Service {name} has a selector, so Kubernetes points it itself"
+        "the Service {name} has a selector, so Kubernetes chooses its endpoints; remove the selector"
     );
     let [port] = spec.ports.as_deref().unwrap_or_default() else {
         anyhow::bail!("the Service {name} must have exactly one port");
@@ -186,9 +186,9 @@ mod tests {
     fn an_unsuitable_service_is_refused_with_a_reason() {
         let good = of(&json!({"ports": [{"name": "http", "port": 80, "targetPort": 8080}]})).unwrap();
         assert_eq!((good.port, good.port_name.as_str(), good.owner.kind.as_str()), (8080, "http", "Service"));
-        let said = |spec| of(&spec).unwrap_err().to_string();
-        assert!(said(json!({"selector": {"a": "b"}, "ports": [{"port": 80}]})).contains("selector"));
-        assert!(said(json!({"ports": []})).contains("exactly one"));
-        assert!(said(json!({"ports": [{"port": 80, "targetPort": "http"}]})).contains("by number"));
+        let error_of = |spec| of(&spec).unwrap_err().to_string();
+        assert!(error_of(json!({"selector": {"a": "b"}, "ports": [{"port": 80}]})).contains("selector"));
+        assert!(error_of(json!({"ports": []})).contains("exactly one"));
+        assert!(error_of(json!({"ports": [{"port": 80, "targetPort": "http"}]})).contains("by number"));
     }
 }

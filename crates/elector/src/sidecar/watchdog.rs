@@ -1,9 +1,10 @@
-//! A process that ends a command with all its descendants before a deadline, even if the sidecar is frozen or dead.
+//! A process that ends a command and all its descendants before a deadline, even if the sidecar is frozen or
+//! dead.
 //!
-//! The sidecar starts its own program again with `__ward` as the first argument, sends the deadline to its standard
-//! input, and extends it with each renewal. The watchdog is the subreaper of everything that the command starts, so
-//! that no process can escape by a session of its own. No descendant survives the deadline or the end of the input
-//! (`tests/sidecar/run.rs`).
+//! The sidecar starts its own binary again with `__ward` as the first argument. It writes the deadline to the
+//! watchdog's standard input and extends it with each renewal of the Lease. The watchdog is the subreaper of
+//! everything that the command starts, so a process cannot escape by starting a new session. No descendant
+//! survives the deadline or the end of the input (`tests/sidecar/run.rs`).
 
 use std::{
     collections::BTreeMap,
@@ -28,21 +29,23 @@ use rustix::{
     },
 };
 
+use super::guarded_command::earlier;
+
 /// The first argument that makes this program a watchdog: `__ward GRACE_MS COMMAND…`.
 pub(super) const WATCHDOG: &str = "__ward";
-/// The first argument that makes this program execute the command, which then ends together with the watchdog.
+/// The first argument that makes this program execute the command, tied to the lifetime of the watchdog.
 pub(super) const EXEC: &str = "__exec";
-/// Time between two checks whether killed processes have ended.
+/// How often the watchdog checks whether killed processes have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// The exit code that shells use for a command that cannot be started.
 const NOT_STARTED: u8 = 127;
 
-/// A message of the sidecar to its watchdog.
+/// A message from the sidecar to its watchdog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WatchdogMessage {
-    /// All processes must have ended by then.
+    /// All processes must have ended by this time.
     Until(Instant),
-    /// Send the command SIGTERM now, and kill it at that time.
+    /// Send SIGTERM to the command now, and SIGKILL at this time.
     End(Instant),
 }
 
@@ -65,7 +68,8 @@ fn parse_message(line: &str) -> Option<WatchdogMessage> {
     }
 }
 
-/// Replaces this process by the command, which the kernel kills if the watchdog ends. `None` if there is no command.
+/// Replaces this process by the command, which the kernel kills if the watchdog ends. `None` if there is no
+/// command.
 pub(super) fn execute_command(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
@@ -100,7 +104,7 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
-/// Waits until the command ends, or ends it.
+/// Waits until the command exits. Kills it at the deadline, or when the sidecar has ended.
 fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus> {
     let pid =
         i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("no pid"))?;
@@ -116,84 +120,61 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
             return Ok(status);
         }
         let now = boottime();
-        let last = match (until, kill_at) {
-            (Some(until), Some(kill)) => Some(until.min(kill)),
-            (until, kill) => until.or(kill),
-        };
-        if last.is_some_and(|last| now >= last) {
+        let deadline = until.into_iter().chain(kill_at).min();
+        if deadline.is_some_and(|deadline| now >= deadline) {
             kill_descendants(Some(&mut child));
             return child.wait();
         }
         // If the Lease is not renewed, the command gets SIGTERM early enough to end by itself.
-        let terminate_at = until.map(|until| Instant(until.0.saturating_sub(nanos(grace))));
+        let terminate_at = until.map(|until| earlier(until, grace));
         if !terminated && (kill_at.is_some() || terminate_at.is_some_and(|at| now >= at)) {
             terminated = true;
             // The command may have ended meanwhile.
             let _ = kill_process(pid, Signal::TERM);
         }
-        let next = if terminated { last } else { terminate_at };
-        match wait_for_input(input_fd(&input), pidfd.as_fd(), next.map(|next| next.since(now)))? {
-            WakeUp::Input => {
-                let mut bytes = [0; 256];
-                let count = input.read(&mut bytes)?;
-                if count == 0 {
-                    // The sidecar has ended, so nobody renews the Lease any more.
-                    kill_descendants(Some(&mut child));
-                    return child.wait();
-                }
-                received.extend(bytes.iter().take(count));
-                while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
-                    let line: Vec<u8> = received.drain(..=end).collect();
-                    match std::str::from_utf8(&line).ok().and_then(parse_message) {
-                        Some(WatchdogMessage::Until(at)) => until = Some(at),
-                        Some(WatchdogMessage::End(at)) => kill_at = Some(at),
-                        None => return Err(io::Error::other("received an invalid message from the sidecar")),
-                    }
-                }
+        let next = if terminated { deadline } else { terminate_at };
+        if !wait_for_input(input.as_fd(), pidfd.as_fd(), next.map(|next| next.since(now)))? {
+            continue;
+        }
+        let mut bytes = [0; 256];
+        let count = input.read(&mut bytes)?;
+        if count == 0 {
+            // The sidecar has ended, so the Lease is no longer renewed.
+            kill_descendants(Some(&mut child));
+            return child.wait();
+        }
+        received.extend(bytes.iter().take(count));
+        while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = received.drain(..=end).collect();
+            match std::str::from_utf8(&line).ok().and_then(parse_message) {
+                Some(WatchdogMessage::Until(at)) => until = Some(at),
+                Some(WatchdogMessage::End(at)) => kill_at = Some(at),
+                None => return Err(io::Error::other("received an invalid message from the sidecar")),
             }
-            WakeUp::Command | WakeUp::Time => {}
         }
     }
 }
 
-fn input_fd<'a>(input: &'a io::StdinLock<'_>) -> BorrowedFd<'a> {
-    input.as_fd()
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
-enum WakeUp {
-    Input,
-    Command,
-    Time,
-}
-
+/// Returns true if `input` is readable, or false if the command has exited, the timeout has passed or a
+/// signal has arrived.
 fn wait_for_input(
     input: BorrowedFd<'_>,
     command: BorrowedFd<'_>,
-    time: Option<Duration>,
-) -> io::Result<WakeUp> {
+    timeout: Option<Duration>,
+) -> io::Result<bool> {
     let mut fds =
         [PollFd::from_borrowed_fd(input, PollFlags::IN), PollFd::from_borrowed_fd(command, PollFlags::IN)];
-    let limit = time.and_then(|time| Timespec::try_from(time).ok());
-    match poll(&mut fds, limit.as_ref()) {
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    match poll(&mut fds, timeout.as_ref()) {
         Ok(_) => {}
-        Err(rustix::io::Errno::INTR) => return Ok(WakeUp::Time),
+        Err(rustix::io::Errno::INTR) => return Ok(false),
         Err(error) => return Err(error.into()),
     }
     let [input, command] = fds;
-    Ok(if !command.revents().is_empty() {
-        WakeUp::Command
-    } else if !input.revents().is_empty() {
-        WakeUp::Input
-    } else {
-        WakeUp::Time
-    })
+    Ok(command.revents().is_empty() && !input.revents().is_empty())
 }
 
-/// Kills all descendants. Repeats that until there are none, because some may have forked meanwhile.
+/// Kills descendants until none is left. One pass is not enough, because a process may fork in the meantime.
 fn kill_descendants(mut child: Option<&mut Child>) {
     loop {
         let mut alive = false;
@@ -228,14 +209,14 @@ fn own_pid() -> i32 {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Process {
+struct ProcStat {
     parent: i32,
     ended: bool,
 }
 
-fn list_descendants() -> Vec<(i32, Process)> {
+fn list_descendants() -> Vec<(i32, ProcStat)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all: BTreeMap<i32, Process> = entries
+    let all: BTreeMap<i32, ProcStat> = entries
         .filter_map(|entry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
@@ -243,7 +224,7 @@ fn list_descendants() -> Vec<(i32, Process)> {
             let (_, fields) = stat.rsplit_once(") ")?;
             let mut fields = fields.split(' ');
             let ended = matches!(fields.next()?, "Z" | "X" | "x");
-            Some((pid, Process { parent: fields.next()?.parse().ok()?, ended }))
+            Some((pid, ProcStat { parent: fields.next()?.parse().ok()?, ended }))
         })
         .collect();
     let descends = |pid: i32| {
@@ -276,20 +257,14 @@ mod tests {
     }
 
     #[test]
-    fn a_child_of_a_child_descends_from_here() {
+    fn grandchildren_are_listed_as_descendants() {
         let mut child = Command::new("sh").args(["-c", "sleep 60 & wait"]).spawn().unwrap();
-        let grandchild = || {
-            let all = list_descendants();
-            let parent = i32::try_from(child.id()).unwrap();
-            all.iter().any(|(_, process)| process.parent == parent)
-        };
-        while !grandchild() {
+        let parent = i32::try_from(child.id()).unwrap();
+        while !list_descendants().iter().any(|(_, process)| process.parent == parent) {
             std::thread::sleep(CHECK_INTERVAL);
         }
-        let pids: Vec<i32> = list_descendants().into_iter().map(|(pid, _)| pid).collect();
-        assert!(pids.contains(&i32::try_from(child.id()).unwrap()));
+        assert!(list_descendants().iter().any(|(pid, _)| *pid == parent));
         // Kill only this test's processes, because other tests of this binary may have children, too.
-        let parent = i32::try_from(child.id()).unwrap();
         for (pid, process) in list_descendants() {
             if process.parent == parent {
                 kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();

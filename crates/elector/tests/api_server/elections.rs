@@ -1,44 +1,49 @@
-//! Several candidates on one Lease: a change of leader, waiting for that change, and deletion of the Lease.
+//! Tests several candidates on one Lease: a change of leader, waiting for that change, and deletion of the
+//! Lease.
 //!
-//! Fails if a successor waits for the TTL, if an answer mixes two terms, or if a deleted Lease counts as free.
+//! These tests fail if a successor waits for the TTL, if a response mixes two terms, or if a deleted Lease
+//! counts as free.
 
+use std::io::BufRead as _;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Value, json};
 
-use crate::sidecar::{Sidecar, ask, events};
-use crate::world::{LONG, World};
+use crate::WAIT_TIMEOUT;
+use crate::process::{Sidecar, open_request, send_request};
+use crate::world::ElectorWorld;
 
 /// A TTL that never expires during a test.
-const NEVER: &str = "--ttl=10m";
+const LONG_TTL: &str = "--ttl=10m";
 
 #[tokio::test]
 async fn every_interface_reports_a_new_leader_at_once() {
-    let world = World::new("switchover").await;
+    let world = ElectorWorld::new("switchover").await;
     world.free_lease("web").await;
     let kubeconfig = world.administrator();
-    let start = |id: &str| Sidecar::start(&kubeconfig, &["--election=web", NEVER, &format!("--id={id}")]);
+    let start = |id: &str| Sidecar::start(&kubeconfig, &["--election=web", LONG_TTL, &format!("--id={id}")]);
     let one = start("one");
     let epoch = one.until_leads();
     let (two, three) = (start("two"), start("three"));
-    one.until("all stand", |one| one.status()["candidates"].as_array().unwrap().len() == 3);
+    one.until_candidates(3);
     for follower in [&two, &three] {
-        follower.until("names it", |follower| follower.name() == "one");
+        follower.until("names the leader", |follower| follower.name() == "one");
         let answer = follower.get("/status");
         let status = answer.json();
         assert_eq!((&status["isLeader"], &status["epoch"]), (&json!(false), &json!(epoch)));
         assert_eq!((&*answer.headers["x-leader"], &*answer.headers["x-is-leader"]), ("one", "false"));
         assert_eq!(answer.headers["x-epoch"], epoch.to_string());
-        assert_eq!(follower.ask("POST", "/step-down").code, 409, "who does not lead cannot");
+        assert_eq!(follower.post("/step-down").code, 409, "a follower cannot step down");
     }
     assert!(world.holder("web").await.unwrap().starts_with("one_"));
 
-    let (wait_at, events_at) = (two.address, two.address);
-    let wait = std::thread::spawn(move || next_leader(wait_at, epoch));
+    let address = two.address;
+    let wait = std::thread::spawn(move || next_leader(address, epoch));
     let stream = std::thread::spawn(move || {
         let mut seen: Vec<Value> = Vec::new();
-        for event in events(events_at) {
+        for event in events(address) {
             let last = event["name"] == "three";
             seen.push(event);
             if last {
@@ -47,10 +52,10 @@ async fn every_interface_reports_a_new_leader_at_once() {
         }
         seen
     });
-    let asked = Instant::now();
-    assert_eq!(one.ask("POST", "/step-down?to=three").code, 200, "{}", one.log());
+    let started = Instant::now();
+    assert_eq!(one.post("/step-down?to=three").code, 200, "{}", one.log());
     let next = three.until_leads();
-    println!("switched over after {:?}", asked.elapsed());
+    println!("switched over after {:?}", started.elapsed());
     assert!(next > epoch, "{next} after {epoch}");
     assert!(world.holder("web").await.unwrap().starts_with("three_"));
 
@@ -61,39 +66,47 @@ async fn every_interface_reports_a_new_leader_at_once() {
     assert!(epochs.is_sorted() && seen.last().unwrap()["epoch"] == next, "{seen:?}");
     for event in &seen {
         let (name, of) = (event["name"].as_str().unwrap(), event["epoch"].as_u64());
-        assert!(name != "one" || of == Some(epoch), "nobody's name with another's epoch: {event}");
-        assert!(name != "three" || of == Some(next), "nobody's name with another's epoch: {event}");
+        assert!(name != "one" || of == Some(epoch), "name and epoch are of different terms: {event}");
+        assert!(name != "three" || of == Some(next), "name and epoch are of different terms: {event}");
     }
     assert_eq!(one.name(), "three");
 }
 
+/// Yields the data of each server-sent event as it arrives.
+fn events(address: SocketAddr) -> impl Iterator<Item = Value> {
+    let lines = open_request(address, "GET", "/events").lines();
+    lines
+        .map_while(Result::ok)
+        .filter_map(|line| Some(serde_json::from_str(line.strip_prefix("data: ")?).unwrap()))
+}
+
 /// Long-polls until a leader of another epoch is named.
-fn next_leader(address: std::net::SocketAddr, epoch: u64) -> Value {
+fn next_leader(address: SocketAddr, epoch: u64) -> Value {
     let mut known = epoch;
     loop {
-        let told = ask(address, "GET", &format!("/wait?epoch={known}&timeout=60")).json();
-        known = told["epoch"].as_u64().unwrap();
-        if known != epoch && told["name"] != "" {
-            return told;
+        let status = send_request(address, "GET", &format!("/wait?epoch={known}&timeout=60")).json();
+        known = status["epoch"].as_u64().unwrap();
+        if known != epoch && status["name"] != "" {
+            return status;
         }
     }
 }
 
 #[tokio::test]
 async fn a_deleted_lease_is_made_again_by_its_holder() {
-    let world = World::new("deleted").await;
+    let world = ElectorWorld::new("deleted").await;
     world.free_lease("web").await;
     let kubeconfig = world.administrator();
-    let start = |id: &str| Sidecar::start(&kubeconfig, &["--election=web", NEVER, &format!("--id={id}")]);
+    let start = |id: &str| Sidecar::start(&kubeconfig, &["--election=web", LONG_TTL, &format!("--id={id}")]);
     let one = start("one");
     let epoch = one.until_leads();
     let two = start("two");
-    one.until("both stand", |one| one.status()["candidates"].as_array().unwrap().len() == 2);
+    one.until_candidates(2);
     world.delete::<Lease>("web").await;
     let started = Instant::now();
     while world.holder("web").await.is_none() {
-        assert_eq!(two.status()["isLeader"], false, "what is missing is not free");
-        assert!(started.elapsed() < LONG, "{}", one.log());
+        assert_eq!(two.status()["isLeader"], false, "a missing Lease is not free");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{}", one.log());
     }
     assert!(world.holder("web").await.unwrap().starts_with("one_"), "{}", two.log());
     assert!(one.until_leads() >= epoch);
@@ -102,7 +115,7 @@ async fn a_deleted_lease_is_made_again_by_its_holder() {
 
 #[tokio::test]
 async fn a_lease_that_is_deleted_with_its_holder_is_not_free_before_its_holders_deadline() {
-    let world = World::new("orphaned").await;
+    let world = ElectorWorld::new("orphaned").await;
     world.free_lease("web").await;
     let kubeconfig = world.administrator();
     let start =
@@ -110,17 +123,18 @@ async fn a_lease_that_is_deleted_with_its_holder_is_not_free_before_its_holders_
     let mut one = start("one");
     one.until_leads();
     let two = start("two");
-    one.until("both stand", |one| one.status()["candidates"].as_array().unwrap().len() == 2);
+    one.until_candidates(2);
     two.until("follows", |two| two.name() == "one");
-    let asked = Instant::now();
+    let started = Instant::now();
     let status = one.status();
-    // Kill the leader so that it cannot recreate the Lease. If it were only frozen, it could act until its deadline.
+    // Kill the leader so that it cannot recreate the Lease. If it were only frozen, it could act until its
+    // deadline.
     one.kill();
     world.delete::<Lease>("web").await;
     let epoch = two.until_leads();
     if status["isLeader"] == true {
         let deadline = Duration::from_millis(status["expiresIn"].as_u64().unwrap());
-        assert!(asked.elapsed() >= deadline, "{:?} of {deadline:?}", asked.elapsed());
-        assert!(epoch > status["epoch"].as_u64().unwrap(), "also of a new Lease");
+        assert!(started.elapsed() >= deadline, "{:?} of {deadline:?}", started.elapsed());
+        assert!(epoch > status["epoch"].as_u64().unwrap(), "the epoch grows even in a new Lease");
     }
 }

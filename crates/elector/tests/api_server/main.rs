@@ -1,9 +1,9 @@
-//! The elector against a real API server (etcd, kube-apiserver, kube-controller-manager; no node): part of the layer
-//! `operator` of the tests.
+//! Tests the elector against a real control plane without nodes (etcd, kube-apiserver and
+//! kube-controller-manager).
 //!
-//! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`; without that variable
-//! every test fails. Each test has its own namespace. No test needs a fast machine: tests wait for expected states and
-//! check for forbidden ones at each poll.
+//! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`; without that
+//! variable every test fails. Each test has its own namespace. No test needs a fast machine: tests wait for
+//! expected states and check for forbidden ones at each poll.
 
 #![allow(
     clippy::unwrap_used,
@@ -11,7 +11,8 @@
     reason = "a test that fails says so by panicking, in its helpers too"
 )]
 
-mod sidecar;
+#[path = "../support/process.rs"]
+mod process;
 mod world;
 
 mod elections;
@@ -19,3 +20,9 @@ mod examples;
 mod input;
 mod rights;
 mod service;
+
+use std::time::Duration;
+
+/// The timeout of every wait. It is generous because it only has to catch a hang.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

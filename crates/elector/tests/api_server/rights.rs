@@ -1,24 +1,24 @@
-//! Missing permissions and revoked credentials.
+//! Tests how the sidecar handles missing permissions and revoked credentials.
 
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-use crate::sidecar::Sidecar;
-use crate::world::World;
+use crate::process::Sidecar;
+use crate::world::ElectorWorld;
 
-fn all_of_it() -> serde_json::Value {
+fn lease_rules() -> serde_json::Value {
     json!([{"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "resourceNames": ["web"],
         "verbs": ["get", "list", "watch", "update"]}])
 }
 
 #[tokio::test]
 async fn missing_rights_are_reported_and_granted_ones_are_used_at_once() {
-    let world = World::new("rights").await;
+    let world = ElectorWorld::new("rights").await;
     world.free_lease("web").await;
     world.account("elector", &json!([])).await;
     let kubeconfig = world.kubeconfig_of("elector").await;
     let one = Sidecar::start(&kubeconfig, &["--election=web", "--id=one", "--ttl=3s"]);
-    one.until("told by /readyz", |one| {
+    one.until("reported in /readyz", |one| {
         let ready = one.get("/readyz");
         let sentence =
             "the API server refuses to get the Lease: leases.coordination.k8s.io \"web\" is forbidden";
@@ -28,16 +28,16 @@ async fn missing_rights_are_reported_and_granted_ones_are_used_at_once() {
     });
     assert!(one.log().contains("is forbidden"));
     assert_eq!((one.get("/").code, one.name()), (503, String::new()));
-    world.allow("elector", &all_of_it()).await;
+    world.allow("elector", &lease_rules()).await;
     one.until_leads();
     assert_eq!(one.get("/readyz").code, 200);
 }
 
 #[tokio::test]
 async fn k11_a_token_that_was_revoked_is_read_anew() {
-    let world = World::new("revoked").await;
+    let world = ElectorWorld::new("revoked").await;
     world.free_lease("web").await;
-    world.account("elector", &all_of_it()).await;
+    world.account("elector", &lease_rules()).await;
     // A real token is bound to its pod. Bind this one to a Secret, which needs no node.
     let bound = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bound"}});
     let bound = world.apply(&bound).await;
@@ -60,7 +60,8 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
                 "the API server refuses this process's credentials, even after they were read again",
             )
         });
-        sidecar.until("told", |sidecar| sidecar.get("/readyz").body.contains("Unauthorized"));
+        sidecar
+            .until("the problem is reported", |sidecar| sidecar.get("/readyz").body.contains("Unauthorized"));
     }
     // Replace the files in place, as the kubelet does for a Secret or projected volume.
     inline(&good);
@@ -68,15 +69,15 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
     for sidecar in [&one, &two] {
         sidecar.until("ready again", |sidecar| sidecar.get("/readyz").code == 200);
     }
-    one.until("one of them leads", |_| [&one, &two].iter().any(|it| it.status()["isLeader"] == true));
+    one.until("one of them leads", |one| one.leads() || two.leads());
 }
 
 #[tokio::test]
 async fn nothing_but_the_lease_is_touched() {
-    let world = World::new("narrow").await;
+    let world = ElectorWorld::new("narrow").await;
     world.free_lease("web").await;
     world.free_lease("other").await;
-    world.account("elector", &all_of_it()).await;
+    world.account("elector", &lease_rules()).await;
     let kubeconfig = world.kubeconfig_of("elector").await;
     let one = Sidecar::start(&kubeconfig, &["--election=web", "--id=one", "--ttl=3s"]);
     one.until_leads();

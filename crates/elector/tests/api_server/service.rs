@@ -1,25 +1,26 @@
-//! What the leader does for its application at the API server: a Service pointed at it, a label on its pod.
+//! Tests `--service` and `--label-pods` against a real API server.
 //!
-//! Turned red by: a slice written without comparing epochs, a Service left pointing at who stepped down, a label on
-//! another pod of the same name.
+//! These tests fail if a slice is written without comparing epochs, if a Service keeps pointing at a former
+//! leader, or if another pod of the same name gets the label.
 
 use std::path::Path;
 
 use ha::{Boot, Epoch};
 use k8s_openapi::api::core::v1::{Pod, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 use kubernetes::FieldManager;
 use kubernetes::endpoint_slices::{IpFamily, Published, Route, Slices, Target};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::sidecar::Sidecar;
-use crate::world::{World, until};
+use crate::process::Sidecar;
+use crate::world::{ElectorWorld, until};
 
-/// A sidecar of a pod of this name with this address.
-pub(crate) fn beside(kubeconfig: &Path, pod: &str, ip: &str, arguments: &[&str]) -> Sidecar {
+/// Starts a sidecar as if it ran in a pod with this name and address.
+pub(crate) fn start_in_pod(kubeconfig: &Path, pod: &str, ip: &str, arguments: &[&str]) -> Sidecar {
     let of_pod = [
         format!("--pod-name={pod}"),
         format!("--pod-uid=uid-of-{pod}"),
@@ -31,39 +32,37 @@ pub(crate) fn beside(kubeconfig: &Path, pod: &str, ip: &str, arguments: &[&str])
     Sidecar::start(kubeconfig, &all)
 }
 
-/// Where the Service `web` leads: pods' UIDs, and the epoch under which that was written.
-async fn pointed(world: &World) -> (Vec<String>, Option<u64>) {
+/// The UIDs of the pods in the slice of the Service `web`, and the epoch of the leader that wrote it.
+async fn slice_targets(world: &ElectorWorld) -> (Vec<String>, Option<u64>) {
     let Some(slice) = world.api::<EndpointSlice>().get_opt("web-ipv4").await.unwrap() else {
         return (Vec::new(), None);
     };
     let epoch = slice.annotations().get("matriarch.dev/epoch").map(|epoch| epoch.parse().unwrap());
-    let uid = |endpoint: &k8s_openapi::api::discovery::v1::Endpoint| {
-        endpoint.target_ref.as_ref().unwrap().uid.clone().unwrap()
-    };
+    let uid = |endpoint: &Endpoint| endpoint.target_ref.as_ref().unwrap().uid.clone().unwrap();
     (slice.endpoints.iter().flatten().map(uid).collect(), epoch)
 }
 
-async fn points_at(world: &World, pod: &str, epoch: u64) {
+async fn points_at(world: &ElectorWorld, pod: &str, epoch: u64) {
     until(&format!("the Service points at {pod}"), || async {
-        let seen = pointed(world).await;
+        let seen = slice_targets(world).await;
         if seen == (vec![format!("uid-of-{pod}")], Some(epoch)) { Ok(()) } else { Err(format!("{seen:?}")) }
     })
     .await;
 }
 
-async fn service(world: &World, spec: Value) -> Service {
+async fn service(world: &ElectorWorld, spec: Value) -> Service {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec});
     serde_json::from_value(world.apply(&service).await).unwrap()
 }
 
 #[tokio::test]
 async fn the_service_follows_the_leader_and_no_older_one_points_it() {
-    let world = World::new("service").await;
+    let world = ElectorWorld::new("service").await;
     world.free_lease("web").await;
     let service = service(&world, json!({"ports": [{"name": "http", "port": 80, "targetPort": 8080}]})).await;
     let kubeconfig = world.administrator();
     let arguments = ["--election=web", "--service=web", "--ttl=5s"];
-    let one = beside(&kubeconfig, "web-0", "10.9.0.1", &arguments);
+    let one = start_in_pod(&kubeconfig, "web-0", "10.9.0.1", &arguments);
     let first = one.until_leads();
     points_at(&world, "web-0", first).await;
     let slice = world.api::<EndpointSlice>().get("web-ipv4").await.unwrap();
@@ -71,17 +70,18 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
     assert_eq!(slice.endpoints.as_ref().unwrap()[0].addresses, ["10.9.0.1"]);
     assert_eq!(slice.ports.as_ref().unwrap()[0].port, Some(8080));
 
-    let two = beside(&kubeconfig, "web-1", "10.9.0.2", &arguments);
+    let two = start_in_pod(&kubeconfig, "web-1", "10.9.0.2", &arguments);
     two.until("follows", |two| two.name() == "web-0");
-    // Frozen while it leads: it learns of nothing, and goes on afterwards as if nothing had been.
-    one.signal("STOP");
+    // Freeze the leader, so that it misses the change of leader and resumes with outdated state.
+    one.signal(Signal::STOP);
     let second = two.until_leads();
     assert!(second > first);
     points_at(&world, "web-1", second).await;
-    one.signal("CONT");
-    one.until("it knows better", |one| one.name() == "web-1");
+    one.signal(Signal::CONT);
+    one.until("names the new leader", |one| one.name() == "web-1");
 
-    // The write that it might have had under way, with its own epoch, and on the version that it had read.
+    // Replay writes that the former leader could have had in flight: one with its old epoch, and one on the
+    // version of the slice that it had read.
     let route = Route {
         namespace: world.namespace.clone(),
         service: "web".to_owned(),
@@ -111,11 +111,11 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
     assert_eq!(published, Published::Superseded { by: Epoch(second) });
     let refused = world.api::<EndpointSlice>().replace("web-ipv4", &PostParams::default(), &slice).await;
     assert!(matches!(refused, Err(kube::Error::Api(status)) if status.code == 409));
-    assert_eq!(pointed(&world).await, (vec!["uid-of-web-1".to_owned()], Some(second)));
+    assert_eq!(slice_targets(&world).await, (vec!["uid-of-web-1".to_owned()], Some(second)));
 
-    two.until("both stand", |two| two.status()["candidates"].as_array().unwrap().len() == 2);
-    // On a machine that stands still for longer than the TTL somebody else may lead by now.
-    if two.ask("POST", "/step-down?to=web-0").code == 200 {
+    two.until_candidates(2);
+    // The step-down is refused if the machine stalled for longer than the TTL and `two` no longer leads.
+    if two.post("/step-down?to=web-0").code == 200 {
         let third = one.until_leads();
         assert!(third > second);
         points_at(&world, "web-0", third).await;
@@ -124,21 +124,24 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
 
 #[tokio::test]
 async fn a_service_with_a_selector_is_refused_in_one_sentence() {
-    let world = World::new("selector").await;
+    let world = ElectorWorld::new("selector").await;
     world.free_lease("web").await;
     service(&world, json!({"selector": {"app": "web"}, "ports": [{"port": 80}]})).await;
     let kubeconfig = world.administrator();
-    let one = beside(&kubeconfig, "web-0", "10.9.0.1", &["--election=web", "--service=web", "--ttl=10s"]);
-    one.until("told", |one| {
-        one.log().contains("the Service web has a selector, so Kubernetes points it itself")
+    let one =
+        start_in_pod(&kubeconfig, "web-0", "10.9.0.1", &["--election=web", "--service=web", "--ttl=10s"]);
+    one.until("the problem is reported", |one| {
+        one.log().contains(
+            "the Service web has a selector, so Kubernetes chooses its endpoints; remove the selector",
+        )
     });
-    assert_eq!(pointed(&world).await, (Vec::new(), None));
-    // Mended without a restart.
+    assert_eq!(slice_targets(&world).await, (Vec::new(), None));
+    // Once the selector is removed, the sidecar must recover without a restart.
     let selector = json!({"spec": {"selector": null}});
     let patch = kube::api::Patch::Merge(&selector);
     world.api::<Service>().patch("web", &kube::api::PatchParams::default(), &patch).await.unwrap();
     until("it points", || async {
-        let (pods, _) = pointed(&world).await;
+        let (pods, _) = slice_targets(&world).await;
         if pods == ["uid-of-web-0"] { Ok(()) } else { Err(one.log()) }
     })
     .await;
@@ -146,7 +149,7 @@ async fn a_service_with_a_selector_is_refused_in_one_sentence() {
 
 #[tokio::test]
 async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
-    let world = World::new("labels").await;
+    let world = ElectorWorld::new("labels").await;
     world.free_lease("web").await;
     let mut uids = Vec::new();
     for name in ["web-0", "web-1"] {
@@ -182,15 +185,17 @@ async fn the_own_pod_is_labelled_and_no_other_of_its_name() {
     let one = start("web-0", &uids[0]);
     one.until_leads();
     labelled("web-0", "leader").await;
-    // A pod of that name that is gone: its sidecar must not label the one that took its place.
+    // This sidecar's pod was deleted. It must not label the new pod of the same name.
     let two = start("web-1", "uid-of-an-earlier-pod");
-    two.until("told", |two| two.log().contains("cannot label the pod: another pod has its name"));
+    two.until("the problem is reported", |two| {
+        two.log().contains("cannot label the pod: another pod has its name")
+    });
     assert_eq!(role("web-1").await, None);
     drop(two);
     let three = start("web-1", &uids[1]);
     labelled("web-1", "follower").await;
-    one.until("both stand", |one| one.status()["candidates"].to_string().contains("web-1"));
-    assert_eq!(one.ask("POST", "/step-down").code, 200);
+    one.until("knows both candidates", |one| one.status()["candidates"].to_string().contains("web-1"));
+    assert_eq!(one.post("/step-down").code, 200);
     three.until_leads();
     labelled("web-1", "leader").await;
     labelled("web-0", "follower").await;

@@ -1,7 +1,6 @@
 //! Gives each test its own namespace on the API server, with service accounts and permissions.
 
-use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,22 +14,21 @@ use kubernetes::leader_election::ELECTION_ANNOTATION;
 use kubernetes::{Calls, Object};
 use serde_json::{Value, json};
 
+use crate::WAIT_TIMEOUT;
+use crate::process::{Sidecar, command};
+
 /// The environment variable with the path of the API server's kubeconfig.
 const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
-/// The timeout of one API call.
-const CALL: Duration = Duration::from_secs(20);
-/// The timeout of every wait. It is generous because it only has to catch a hang.
-pub(crate) const LONG: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One test's view of the API server.
-pub(crate) struct World {
+/// One test's namespace and temporary directory.
+pub(crate) struct ElectorWorld {
     pub(crate) calls: Calls,
     pub(crate) namespace: String,
     directory: tempfile::TempDir,
 }
 
-/// The administrator's kubeconfig.
-fn administrators() -> Value {
+fn admin_kubeconfig() -> Value {
     let path = std::env::var_os(KUBECONFIG).map(PathBuf::from);
     let path = path.unwrap_or_else(|| {
         panic!("{KUBECONFIG} names no API server; these tests are run by `cargo xtask test operator`")
@@ -38,12 +36,12 @@ fn administrators() -> Value {
     serde_yaml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-impl World {
-    /// A new namespace whose name begins with `name`.
+impl ElectorWorld {
+    /// Creates a namespace whose name begins with `name`.
     pub(crate) async fn new(name: &str) -> Self {
-        let kubeconfig: Kubeconfig = serde_json::from_value(administrators()).unwrap();
+        let kubeconfig: Kubeconfig = serde_json::from_value(admin_kubeconfig()).unwrap();
         let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
-        let client = Client::try_from(for_calls(config, CALL)).unwrap();
+        let client = Client::try_from(for_calls(config, CALL_TIMEOUT)).unwrap();
         let namespace = json!({"metadata": {"generateName": format!("{name}-")}});
         let namespaces = Api::<k8s_openapi::api::core::v1::Namespace>::all(client.clone());
         let made = namespaces
@@ -51,7 +49,7 @@ impl World {
             .await
             .unwrap();
         let directory = tempfile::tempdir().unwrap();
-        Self { calls: Calls::new(client, CALL), namespace: made.name_any(), directory }
+        Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any(), directory }
     }
 
     /// A path in the test's temporary directory.
@@ -59,14 +57,14 @@ impl World {
         self.directory.path().join(name)
     }
 
-    /// A kubeconfig of the administrator for this namespace.
+    /// Writes an administrator's kubeconfig for this namespace.
     pub(crate) fn administrator(&self) -> PathBuf {
         self.kubeconfig("administrator", None)
     }
 
-    /// A kubeconfig for this namespace, of the administrator or with these credentials.
+    /// Writes a kubeconfig for this namespace with the credentials `user`, or else the administrator's.
     pub(crate) fn kubeconfig(&self, name: &str, user: Option<Value>) -> PathBuf {
-        let mut kubeconfig = administrators();
+        let mut kubeconfig = admin_kubeconfig();
         kubeconfig["contexts"][0]["context"]["namespace"] = self.namespace.as_str().into();
         if let Some(user) = user {
             kubeconfig["users"][0]["user"] = user;
@@ -76,7 +74,6 @@ impl World {
         path
     }
 
-    /// Objects of one kind in the namespace.
     pub(crate) fn api<K: Object>(&self) -> Api<K> {
         Api::namespaced(self.calls.client().clone(), &self.namespace)
     }
@@ -87,7 +84,7 @@ impl World {
     }
 
     /// As `apply`, but as a dry run.
-    pub(crate) async fn would_apply(&self, object: &Value) -> Value {
+    pub(crate) async fn apply_dry_run(&self, object: &Value) -> Value {
         self.apply_as(object, true).await
     }
 
@@ -163,16 +160,23 @@ impl World {
     }
 }
 
-/// Polls until `look` returns `Ok`. Panics with the last `Err` after the timeout.
-pub(crate) async fn until<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
+impl Sidecar {
+    pub(crate) fn start(kubeconfig: &Path, arguments: &[&str]) -> Self {
+        let arguments = [&["--http=127.0.0.1:0"], arguments].concat();
+        Self::spawn(command(kubeconfig, &arguments), tempfile::tempdir().unwrap())
+    }
+}
+
+/// Polls until `poll` returns `Ok`. Panics with the last `Err` after the timeout.
+pub(crate) async fn until<T, F>(what: &str, mut poll: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,
 {
     let started = Instant::now();
     loop {
-        match look().await {
+        match poll().await {
             Ok(seen) => return seen,
-            Err(seen) => assert!(started.elapsed() < LONG, "{what}: {seen}"),
+            Err(seen) => assert!(started.elapsed() < WAIT_TIMEOUT, "{what}: {seen}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -1,8 +1,10 @@
-//! A mock API server for Leases, pod labels, one Service and its slices. Each sidecar connects to its own address, a
-//! `Door`, so that a test can cut off one sidecar alone.
+//! A mock API server for Leases, pod labels, one Service and its slices. Each sidecar connects to its own
+//! `MockListener`, so that a test can cut off a single sidecar.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,50 +15,52 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-/// How a `Door` answers requests.
+use crate::process::{Sidecar, command};
+
+/// How a `MockListener` answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum ListenerMode {
     Up,
     /// Never answers.
     Silent,
-    /// 503 to everything.
+    /// Answers every request with 503.
     Down,
-    /// 403 to everything.
+    /// Answers every request with 403.
     Forbidden,
-    /// 401 to everybody without this token.
-    Wants(&'static str),
-    /// 404 to creations, as if the namespace did not exist.
+    /// Answers 401 unless the request has this token.
+    RequiresToken(&'static str),
+    /// Answers creations with 404, as if the namespace did not exist.
     NoNamespace,
     /// The next creation loses a race with another client.
     CreateRace,
 }
 
 #[derive(Debug, Default)]
-struct Objects {
+struct MockObjects {
     revision: u64,
     by_path: BTreeMap<String, Value>,
-    /// Events of Leases by revision.
+    /// The watch events of Leases, each with its revision.
     events: Vec<(u64, Value)>,
-    asked: Vec<(String, String)>,
+    requests: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Api(Arc<(Mutex<Objects>, Condvar)>);
+pub(crate) struct MockLeaseApi(Arc<(Mutex<MockObjects>, Condvar)>);
 
-/// One listening address of the mock server, with its own `Mode`.
+/// One listening address of the mock server, with its own `ListenerMode`.
 #[derive(Debug, Clone)]
-pub(crate) struct Door {
-    api: Api,
-    mode: Arc<Mutex<Mode>>,
-    pub(crate) address: SocketAddr,
+pub(crate) struct MockListener {
+    api: MockLeaseApi,
+    mode: Arc<Mutex<ListenerMode>>,
+    address: SocketAddr,
 }
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
-/// The path of the one Lease.
+/// The path of the Lease that all tests use.
 pub(crate) const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/shop/leases/web";
 
-impl Api {
-    fn lock(&self) -> MutexGuard<'_, Objects> {
+impl MockLeaseApi {
+    fn lock(&self) -> MutexGuard<'_, MockObjects> {
         self.0.0.lock().unwrap()
     }
 
@@ -76,7 +80,7 @@ impl Api {
     }
 
     /// Stores a Lease that `holder` holds with this TTL.
-    pub(crate) fn hold(&self, holder: &str, seconds: u64) {
+    pub(crate) fn hold_lease(&self, holder: &str, seconds: u64) {
         self.put(
             LEASE,
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -85,18 +89,20 @@ impl Api {
         );
     }
 
-    /// Stores a Lease that looks as if its last holder had released it.
-    pub(crate) fn free(&self) {
-        self.put(
+    /// Creates a server with a Lease that looks as if its last holder had released it.
+    pub(crate) fn with_free_lease() -> Self {
+        let api = Self::default();
+        api.put(
             LEASE,
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
                 "metadata": {"name": "web", "namespace": "shop", "annotations":
                     {"matriarch.dev/election": "{\"epoch\":1,\"renewal\":1,\"renewTime\":0}"}}, "spec": {}}),
         );
+        api
     }
 
     /// Deletes the Lease.
-    pub(crate) fn delete(&self) {
+    pub(crate) fn delete_lease(&self) {
         let mut objects = self.lock();
         objects.revision += 1;
         let revision = objects.revision;
@@ -109,40 +115,62 @@ impl Api {
     }
 
     /// The verbs and paths of all requests so far. Watches have the verb `WATCH`.
-    pub(crate) fn asked(&self) -> Vec<(String, String)> {
-        self.lock().asked.clone()
+    pub(crate) fn requests(&self) -> Vec<(String, String)> {
+        self.lock().requests.clone()
     }
 
     /// Starts listening on a new address.
-    pub(crate) fn door(&self) -> Door {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let address = listener.local_addr().unwrap();
-        let door = Door { api: self.clone(), mode: Arc::new(Mutex::new(Mode::Up)), address };
-        let served = door.clone();
+    pub(crate) fn listen(&self) -> MockListener {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let address = socket.local_addr().unwrap();
+        let listener =
+            MockListener { api: self.clone(), mode: Arc::new(Mutex::new(ListenerMode::Up)), address };
+        let served = listener.clone();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+                let socket = tokio::net::TcpListener::from_std(socket).unwrap();
                 let router = Router::new().fallback(answer).with_state(served);
-                axum::serve(listener, router).await.unwrap();
+                axum::serve(socket, router).await.unwrap();
             });
         });
-        door
+        listener
     }
 }
 
-impl Door {
-    pub(crate) fn set(&self, mode: Mode) {
+impl MockListener {
+    pub(crate) fn set(&self, mode: ListenerMode) {
         *self.mode.lock().unwrap() = mode;
     }
 
-    fn mode(&self) -> Mode {
+    fn mode(&self) -> ListenerMode {
         *self.mode.lock().unwrap()
+    }
+
+    /// Writes a kubeconfig for this listener into `directory`, and returns the command for a sidecar that
+    /// uses it.
+    pub(crate) fn sidecar_command(&self, directory: &Path, arguments: &[&str]) -> Command {
+        let (kubeconfig, address) = (directory.join("kubeconfig"), self.address);
+        let text = format!(
+            "apiVersion: v1\nkind: Config\nclusters: [{{name: c, cluster: {{server: 'http://{address}'}}}}]\n\
+             users: [{{name: u, user: {{}}}}]\ncontexts: [{{name: x, context: {{cluster: c, user: u, namespace: shop}}}}]\n\
+             current-context: x\n"
+        );
+        std::fs::write(&kubeconfig, text).unwrap();
+        command(&kubeconfig, &[&["--election=web"], arguments].concat())
     }
 }
 
-fn put(objects: &mut Objects, path: &str, mut object: Value) {
+impl Sidecar {
+    pub(crate) fn start(listener: &MockListener, arguments: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let arguments = [&["--http=127.0.0.1:0"], arguments].concat();
+        Self::spawn(listener.sidecar_command(directory.path(), &arguments), directory)
+    }
+}
+
+fn put(objects: &mut MockObjects, path: &str, mut object: Value) {
     objects.revision += 1;
     let revision = objects.revision;
     object["metadata"]["resourceVersion"] = revision.to_string().into();
@@ -163,7 +191,7 @@ fn refusal(code: u16, reason: &str, message: &str) -> Response {
 }
 
 async fn answer(
-    State(door): State<Door>,
+    State(listener): State<MockListener>,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -171,39 +199,39 @@ async fn answer(
 ) -> Response {
     let (path, query) = (uri.path().to_owned(), uri.query().unwrap_or_default().to_owned());
     let watch = query.contains("watch=true");
-    match door.mode() {
-        Mode::Silent => std::future::pending::<()>().await,
-        Mode::Down => return refusal(503, "ServiceUnavailable", "away"),
-        Mode::Forbidden => {
+    match listener.mode() {
+        ListenerMode::Silent => std::future::pending::<()>().await,
+        ListenerMode::Down => return refusal(503, "ServiceUnavailable", "away"),
+        ListenerMode::Forbidden => {
             return refusal(
                 403,
                 "Forbidden",
                 "leases.coordination.k8s.io \"web\" is forbidden: User cannot do that",
             );
         }
-        Mode::Wants(token)
+        ListenerMode::RequiresToken(token)
             if headers.get(header::AUTHORIZATION).is_none_or(|sent| *sent != format!("Bearer {token}")) =>
         {
             return refusal(401, "Unauthorized", "Unauthorized");
         }
-        Mode::NoNamespace if method == Method::POST => {
+        ListenerMode::NoNamespace if method == Method::POST => {
             return refusal(404, "NotFound", "namespaces \"shop\" not found");
         }
-        Mode::CreateRace if method == Method::POST => {
-            door.set(Mode::Up);
-            door.api.hold("other_1", 60);
+        ListenerMode::CreateRace if method == Method::POST => {
+            listener.set(ListenerMode::Up);
+            listener.api.hold_lease("other_1", 60);
         }
         _ => {}
     }
     let verb = if watch { "WATCH".to_owned() } else { method.to_string() };
-    door.api.lock().asked.push((verb, path.clone()));
+    listener.api.lock().requests.push((verb, path.clone()));
     if watch {
-        return follow(&door, &query);
+        return serve_watch(&listener, &query);
     }
     let object: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    let mut objects = door.api.lock();
-    let there = objects.by_path.get(&path).cloned();
-    let answer = match (method.as_str(), there) {
+    let mut objects = listener.api.lock();
+    let current = objects.by_path.get(&path).cloned();
+    let answer = match (method.as_str(), current) {
         ("GET", None) if path == LEASES => {
             let items: Vec<Value> = objects.by_path.get(LEASE).cloned().into_iter().collect();
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "LeaseList", "items": items,
@@ -218,40 +246,40 @@ async fn answer(
             put(&mut objects, &path, object);
             objects.by_path[&path].clone()
         }
-        ("PUT", Some(there)) => {
-            if there["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"] {
+        ("PUT", Some(current)) => {
+            if current["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"] {
                 return refusal(409, "Conflict", "it changed");
             }
             put(&mut objects, &path, object);
             objects.by_path[&path].clone()
         }
-        ("PATCH", Some(mut there)) => {
-            there["metadata"]["labels"] = object["metadata"]["labels"].clone();
-            put(&mut objects, &path, there.clone());
-            there
+        ("PATCH", Some(mut current)) => {
+            current["metadata"]["labels"] = object["metadata"]["labels"].clone();
+            put(&mut objects, &path, current.clone());
+            current
         }
         _ => return refusal(404, "NotFound", "there is none"),
     };
     drop(objects);
-    door.api.0.1.notify_all();
+    listener.api.0.1.notify_all();
     axum::Json(answer).into_response()
 }
 
-/// Serves a watch from the requested version, for two seconds or until the test breaks the `Door`.
-fn follow(door: &Door, query: &str) -> Response {
+/// Streams events from the requested version, for two seconds or until the listener is `Down`.
+fn serve_watch(listener: &MockListener, query: &str) -> Response {
     let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion=")).unwrap();
     let from: u64 = from.parse().unwrap();
     let (sender, receiver) = futures::channel::mpsc::unbounded();
-    let door = door.clone();
+    let listener = listener.clone();
     std::thread::spawn(move || {
-        let (mutex, changed) = &*door.api.0;
+        let (mutex, changed) = &*listener.api.0;
         let end = std::time::Instant::now() + Duration::from_secs(2);
         let mut last = from;
         let mut objects = mutex.lock().unwrap();
-        while std::time::Instant::now() < end && door.mode() != Mode::Down {
+        while std::time::Instant::now() < end && listener.mode() != ListenerMode::Down {
             let news: Vec<_> =
                 objects.events.iter().filter(|(revision, _)| *revision > last).cloned().collect();
-            if door.mode() != Mode::Silent {
+            if listener.mode() != ListenerMode::Silent {
                 for (revision, event) in news {
                     last = revision;
                     if sender.unbounded_send(Ok::<_, std::io::Error>(event.to_string() + "\n")).is_err() {

@@ -2,33 +2,35 @@
 
 use std::net::TcpListener;
 
-use crate::api::{Api, Mode};
-use crate::process::{Sidecar, command, until};
+use crate::api::{ListenerMode, MockLeaseApi};
+use crate::process::{Sidecar, until};
 
-fn ends(arguments: &[&str]) -> String {
+fn error_output(arguments: &[&str]) -> String {
     let directory = tempfile::tempdir().unwrap();
-    let output = command(Api::default().door().address, directory.path(), arguments).output().unwrap();
+    let output =
+        MockLeaseApi::default().listen().sidecar_command(directory.path(), arguments).output().unwrap();
     assert!(!output.status.success());
     String::from_utf8(output.stderr).unwrap()
 }
 
 #[test]
-fn defect_14_what_cannot_work_ends_with_one_sentence() {
+fn defect_14_invalid_options_exit_with_a_clear_error() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let text = ends(&[&format!("--http={address}")]);
+    let text = error_output(&[&format!("--http={address}")]);
     assert!(text.contains(&format!("cannot listen on {address}")), "{text}");
     for ttl in ["0", "0s", "100ms"] {
-        let text = ends(&["--http=", &format!("--ttl={ttl}")]);
+        let text = error_output(&["--http=", &format!("--ttl={ttl}")]);
         assert!(text.contains("too short: one second is the least"), "{text}");
     }
-    assert!(ends(&["--http=", &format!("--id={}", "x".repeat(300))]).contains("300 bytes; 253 are the most"));
-    assert!(ends(&["--http=", "--label-pods=role=a,b"]).contains("POD_NAME"));
-    assert!(ends(&["--http=", "--ttl=soon"]).contains("no duration"));
+    let long_id = format!("--id={}", "x".repeat(300));
+    assert!(error_output(&["--http=", &long_id]).contains("300 bytes; 253 are the most"));
+    assert!(error_output(&["--http=", "--label-pods=role=a,b"]).contains("POD_NAME"));
+    assert!(error_output(&["--http=", "--ttl=soon"]).contains("no duration"));
 }
 
 #[test]
-fn without_a_cluster_it_says_where_it_looked() {
+fn missing_credentials_are_reported_with_their_source() {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_matriarch-elector"));
     command
         .args(["--election=web", "--http=", "--use-cluster-credentials"])
@@ -44,12 +46,14 @@ fn without_a_cluster_it_says_where_it_looked() {
 
 #[test]
 fn a_missing_namespace_is_reported_and_retried() {
-    let api = Api::default();
-    let door = api.door();
-    door.set(Mode::NoNamespace);
-    let one = Sidecar::start(&door, &["--id=one", "--ttl=1s"]);
-    until("told", || one.status()["problem"].to_string().contains("namespaces \\\"shop\\\" not found"));
-    door.set(Mode::Up);
+    let api = MockLeaseApi::default();
+    let listener = api.listen();
+    listener.set(ListenerMode::NoNamespace);
+    let one = Sidecar::start(&listener, &["--id=one", "--ttl=1s"]);
+    until("the problem is reported", || {
+        one.status()["problem"].to_string().contains("namespaces \\\"shop\\\" not found")
+    });
+    listener.set(ListenerMode::Up);
     one.until_leads();
     assert!(one.status()["problem"].is_null());
 }

@@ -1,7 +1,7 @@
 //! Tests the sidecar as a process against a small mock API server with injectable faults.
 //!
-//! No test needs a fast machine: tests wait for expected states with generous timeouts, and check for forbidden states
-//! at each poll.
+//! No test needs a fast machine: tests wait for expected states with generous timeouts, and check for
+//! forbidden states at each poll.
 
 #![allow(
     clippy::unwrap_used,
@@ -10,9 +10,16 @@
 )]
 
 mod api;
+#[path = "../support/process.rs"]
 mod process;
 
 mod credentials;
 mod defects;
 mod input;
 mod run;
+
+use std::time::Duration;
+
+/// The timeout of every wait, long enough for a slow machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

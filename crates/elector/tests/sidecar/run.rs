@@ -1,13 +1,16 @@
-//! `--run`: the command runs only while its sidecar leads, and ends with all its children before the deadline.
+//! Tests `--run`: the command runs only while its sidecar leads, and ends with all its children before the
+//! deadline.
 
 use std::path::Path;
 use std::time::Duration;
 
-use crate::api::{Api, Mode};
-use crate::process::{Sidecar, signal, until};
+use rustix::process::Signal;
 
-/// A command that starts a child in a new session. Both ignore SIGTERM and write their pids to a file.
-fn stubborn(directory: &Path) -> String {
+use crate::api::{ListenerMode, MockLeaseApi, MockListener};
+use crate::process::{Sidecar, until};
+
+/// A script that starts a child in a new session. Both ignore SIGTERM and write their pids to a file.
+fn script_ignoring_sigterm(directory: &Path) -> String {
     let pids = directory.join("pids");
     let pids = pids.display();
     format!(
@@ -15,7 +18,7 @@ fn stubborn(directory: &Path) -> String {
     )
 }
 
-fn alive(directory: &Path) -> Vec<i32> {
+fn running_pids(directory: &Path) -> Vec<i32> {
     let text = std::fs::read_to_string(directory.join("pids")).unwrap_or_default();
     let pids = text.lines().filter_map(|line| line.parse().ok());
     pids.filter(|pid: &i32| {
@@ -25,77 +28,76 @@ fn alive(directory: &Path) -> Vec<i32> {
     .collect()
 }
 
-fn leads_with(api: &Api, door: &crate::api::Door, directory: &Path, grace: &str) -> Sidecar {
-    api.free();
-    let script = stubborn(directory);
-    let grace = format!("--run-grace={grace}");
-    let one = Sidecar::start(door, &["--id=one", "--ttl=3s", &grace, "--run", "sh", "-c", &script]);
-    until("the command and its child run", || alive(directory).len() == 2);
+fn start_leader_with_command(listener: &MockListener, directory: &Path) -> Sidecar {
+    let script = script_ignoring_sigterm(directory);
+    let one = Sidecar::start(
+        listener,
+        &["--id=one", "--ttl=3s", "--run-grace=300ms", "--run", "sh", "-c", &script],
+    );
+    until("the command and its child run", || running_pids(directory).len() == 2);
     one
 }
 
 #[test]
 fn a_step_down_ends_the_command_and_its_children_before_another_leads() {
-    let (api, directory) = (Api::default(), tempfile::tempdir().unwrap());
-    let one = leads_with(&api, &api.door(), directory.path(), "300ms");
-    let two = Sidecar::start(&api.door(), &["--id=two", "--ttl=3s"]);
-    until("it stands", || one.status()["candidates"].as_array().unwrap().len() == 2);
-    assert_eq!(one.ask("POST", "/step-down?to=two").code, 200, "{}", one.log());
-    assert_eq!(alive(directory.path()), [0_i32; 0], "the Lease is released after them");
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let one = start_leader_with_command(&api.listen(), directory.path());
+    let two = Sidecar::start(&api.listen(), &["--id=two", "--ttl=3s"]);
+    one.until_candidates(2);
+    assert_eq!(one.post("/step-down?to=two").code, 200, "{}", one.log());
+    assert_eq!(running_pids(directory.path()), [0_i32; 0], "the release waits for both");
     two.until_leads();
 }
 
 #[test]
 fn a_leader_that_is_cut_off_ends_the_command_before_another_leads() {
-    let (api, directory) = (Api::default(), tempfile::tempdir().unwrap());
-    let door = api.door();
-    let _one = leads_with(&api, &door, directory.path(), "300ms");
-    let two = Sidecar::start(&api.door(), &["--id=two", "--ttl=3s"]);
-    door.set(Mode::Silent);
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let listener = api.listen();
+    let _one = start_leader_with_command(&listener, directory.path());
+    let two = Sidecar::start(&api.listen(), &["--id=two", "--ttl=3s"]);
+    listener.set(ListenerMode::Silent);
     two.until_leads();
-    assert_eq!(alive(directory.path()), [0_i32; 0]);
+    assert_eq!(running_pids(directory.path()), [0_i32; 0]);
 }
 
 #[test]
 fn a_frozen_sidecar_does_not_keep_its_command_beyond_the_deadline() {
-    let (api, directory) = (Api::default(), tempfile::tempdir().unwrap());
-    let one = leads_with(&api, &api.door(), directory.path(), "300ms");
-    let two = Sidecar::start(&api.door(), &["--id=two", "--ttl=3s"]);
-    signal(one.pid(), "STOP");
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let one = start_leader_with_command(&api.listen(), directory.path());
+    let two = Sidecar::start(&api.listen(), &["--id=two", "--ttl=3s"]);
+    one.signal(Signal::STOP);
     two.until_leads();
-    assert_eq!(alive(directory.path()), [0_i32; 0], "its watchdog has a clock of its own");
-    signal(one.pid(), "CONT");
+    assert_eq!(running_pids(directory.path()), [0_i32; 0], "the watchdog enforces the deadline on its own");
+    one.signal(Signal::CONT);
 }
 
 #[test]
 fn a_killed_sidecar_takes_its_command_along() {
-    let (api, directory) = (Api::default(), tempfile::tempdir().unwrap());
-    let mut one = leads_with(&api, &api.door(), directory.path(), "300ms");
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
+    let mut one = start_leader_with_command(&api.listen(), directory.path());
     one.kill();
-    until("both have ended", || alive(directory.path()).is_empty());
+    until("both have ended", || running_pids(directory.path()).is_empty());
 }
 
 #[test]
-fn the_commands_own_end_releases_and_is_the_sidecars() {
-    let api = Api::default();
-    api.free();
+fn the_sidecar_releases_the_lease_and_exits_with_the_commands_code() {
+    let api = MockLeaseApi::with_free_lease();
     let mut one =
-        Sidecar::start(&api.door(), &["--id=one", "--ttl=60s", "--run", "sh", "-c", "sleep 0.5; exit 7"]);
+        Sidecar::start(&api.listen(), &["--id=one", "--ttl=60s", "--run", "sh", "-c", "sleep 0.5; exit 7"]);
     assert_eq!(one.wait().code(), Some(7), "{}", one.log());
     assert_eq!(api.holder(), None, "{}", one.log());
 }
 
 #[test]
 fn sigterm_gives_the_command_its_grace() {
-    let (api, directory) = (Api::default(), tempfile::tempdir().unwrap());
-    api.free();
+    let (api, directory) = (MockLeaseApi::with_free_lease(), tempfile::tempdir().unwrap());
     let file = directory.path().join("ended");
     let script = format!(
         "trap 'sleep 0.3; echo well > {}; exit 0' TERM; echo x > {0}.started; sleep 1000 & wait",
         file.display()
     );
     let mut one = Sidecar::start(
-        &api.door(),
+        &api.listen(),
         &["--id=one", "--ttl=30s", "--run-grace=20s", "--run", "sh", "-c", &script],
     );
     until("it runs", || directory.path().join("ended.started").exists());

@@ -2,10 +2,10 @@
 
 use ha::election::Content;
 
-use super::{Event, World, WorldKind};
+use super::{LeaseEvent, LeaseWorld, WorldKind};
 
-impl World {
-    /// Injects one fault that this kind of world has.
+impl LeaseWorld {
+    /// Injects one random fault. Only `Chaos` worlds have faults of this kind.
     pub(super) fn inject_fault(&mut self) {
         let index = self.dice.index(self.nodes.len());
         let leader = self.leaders().first().copied().unwrap_or(index);
@@ -23,48 +23,42 @@ impl World {
         match what {
             0 | 1 => {
                 self.trace_event(|| format!("n{index} is paused for {} s", sim::dice::seconds(time)));
-                if let Some(node) = self.nodes.get_mut(index) {
-                    node.paused = true;
-                }
-                self.push(self.now + time, Event::Resume(index));
+                self.nodes[index].paused = true;
+                self.push(self.now + time, LeaseEvent::Resume(index));
             }
             2 => {
                 self.trace_event(|| format!("n{index} is cut off for {} s", sim::dice::seconds(time)));
-                if let Some(node) = self.nodes.get_mut(index) {
-                    node.cut = true;
-                }
-                self.push(self.now + time, Event::Heal(index));
+                self.nodes[index].cut_off = true;
+                self.push(self.now + time, LeaseEvent::Reconnect(index));
             }
             3 => {
                 self.trace_event(|| format!("the API server is down for {} s", sim::dice::seconds(time)));
                 self.api_down = true;
-                self.push(self.now + time, Event::ApiUp);
+                self.push(self.now + time, LeaseEvent::ApiUp);
             }
             4 => {
                 self.trace_event(|| format!("n{index} is killed"));
-                self.stop(index);
-                self.push(self.now + time, Event::Start(index));
+                self.kill(index);
+                self.push(self.now + time, LeaseEvent::Start(index));
             }
-            5 if self.deletions => {
+            5 if self.may_delete_lease => {
                 self.trace_event(|| "the Lease is deleted".to_owned());
                 self.api_server.delete();
                 self.notify_watches();
                 if self.dice.permille(300) {
                     self.trace_event(|| "and made anew, empty".to_owned());
-                    self.put(Content::default());
+                    self.api_server.put(Content::default());
                     self.notify_watches();
                 }
             }
             6 => {
-                let (rate, offset) = self.rate();
-                let now = self.now;
+                let (rate, offset) = self.draw_clock_error();
                 self.trace_event(|| {
                     format!("n{index}'s clock runs at {rate} permille, its wall clock is off by another time")
                 });
-                if let Some(node) = self.nodes.get_mut(index) {
-                    node.clock.set_rate(rate, now);
-                    node.clock.step_wall(offset);
-                }
+                let clock = &mut self.nodes[index].clock;
+                clock.set_rate(rate, self.now);
+                clock.step_wall(offset);
             }
             _ => self.step_down(index),
         }
