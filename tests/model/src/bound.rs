@@ -1,24 +1,26 @@
-//! How large a world is searched. The search covers every state within a bound.
+//! Bounds limit the size of the modeled cluster and the number of faults. A search covers every state within
+//! one bound.
 
 use ha::{Rules, Settings, WhenShort};
 
 use crate::member_index::MemberIndex;
 
-/// Rules of the driver, PostgreSQL and the API server, not of `decide`.
+/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`.
+/// Mutations switch them off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
-pub struct WorldRules {
-    /// A seal stops the stream before it is reported (I2).
+pub struct EnvironmentRules {
+    /// A standby stops its WAL stream before it reports a seal (I2).
     pub seal_stops_stream: bool,
-    /// A seal survives the pod (I3).
+    /// A seal survives a restart of the pod (I3).
     pub seal_durable: bool,
-    /// The API server compares versions.
+    /// The API server refuses a write that is based on an outdated version of the record.
     pub compare_and_swap: bool,
-    /// Names count only when they are surely in force (P5).
+    /// The agent relies on a new `synchronous_standby_names` only once every PostgreSQL process uses it (P5).
     pub names_surely_in_force: bool,
 }
 
-impl Default for WorldRules {
+impl Default for EnvironmentRules {
     fn default() -> Self {
         Self {
             seal_stops_stream: true,
@@ -29,33 +31,33 @@ impl Default for WorldRules {
     }
 }
 
-/// A bound, and the rules that hold within it.
+/// The limits of one search, and the rules that are switched on in it.
 #[derive(Debug, Clone)]
 pub struct Bound {
-    /// Its name on the command line.
+    /// The name for `--bound`.
     pub name: &'static str,
-    /// Members, two or three.
+    /// Two or three.
     pub members: usize,
     /// The highest epoch. The first is 1.
     pub epochs: u8,
-    /// Acknowledgements a commit needs.
+    /// How many standbys must acknowledge a commit.
     pub acks: u8,
     /// What a leader does with too few standbys.
     pub when_short: WhenShort,
-    /// Crashes of a Postgres, of an agent or of a pod, in all.
+    /// The maximum number of crashes of PostgreSQL, an agent or a pod, taken together.
     pub crashes: u8,
-    /// Commits.
+    /// The maximum number of commits.
     pub writes: u8,
-    /// Electorate changes besides those that an election makes.
+    /// The maximum number of electorate changes, not counting those of elections.
     pub changes: u8,
-    /// Small enough for every test run.
+    /// Whether the search is fast enough to run by default.
     pub affordable: bool,
     pub rules: Rules,
-    pub world: WorldRules,
+    pub world: EnvironmentRules,
 }
 
 impl Bound {
-    const fn new(name: &'static str, members: usize, epochs: u8, rules: Rules, world: WorldRules) -> Self {
+    fn new(name: &'static str, members: usize, epochs: u8) -> Self {
         Self {
             name,
             members,
@@ -66,15 +68,14 @@ impl Bound {
             writes: 1,
             changes: 1,
             affordable: false,
-            rules,
-            world,
+            rules: Rules::default(),
+            world: EnvironmentRules::default(),
         }
     }
 
-    /// The bounds with names, smallest first.
+    /// All bounds, smallest first.
     pub fn all() -> Vec<Self> {
-        let new =
-            |name, members, epochs| Self::new(name, members, epochs, Rules::default(), WorldRules::default());
+        let new = Self::new;
         vec![
             Self { crashes: 0, changes: 0, ..new("tiny", 2, 2) },
             new("two", 2, 2),

@@ -1,5 +1,6 @@
-//! The search: what must hold in every state, and which states must be reached, so that the search means
-//! something.
+//! Runs the search with stateright. It checks the invariants in every state. It also requires that a few
+//! states after a failover are reached, because a model that gets stuck early would satisfy the invariants
+//! trivially.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,22 +9,21 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::bound::Bound;
 use crate::member_index::MemberIndex;
-use crate::phase::{Observer, Transitions};
-use crate::state::{State, Violation};
-use crate::step::{Protocol, Step};
+use crate::phase::{TransitionObserver, Transitions};
+use crate::state::{ModelState, Violation};
+use crate::step::{ModelStep, ProtocolModel};
 
-/// The result of a search.
 #[derive(Debug)]
-pub struct Verdict {
-    /// Different states.
+pub struct SearchResult {
+    /// The number of distinct states.
     pub states: usize,
-    /// Steps taken.
+    /// The number of steps taken, including those that led to a known state.
     pub steps: usize,
-    /// The largest distance of a state from the first one.
+    /// The largest number of steps from the initial state.
     pub depth: usize,
-    /// The number of different inputs of `decide`.
+    /// The number of distinct inputs of `decide`.
     pub decisions: usize,
-    /// The search was stopped early, so nothing is proved.
+    /// Whether the search was stopped early, in which case it proves nothing.
     pub cut: bool,
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.
@@ -32,24 +32,24 @@ pub struct Verdict {
     pub unreached: Vec<&'static str>,
 }
 
-impl Model for Protocol {
-    type State = State;
-    type Action = Step;
+impl Model for ProtocolModel {
+    type State = ModelState;
+    type Action = ModelStep;
 
-    fn init_states(&self) -> Vec<State> {
-        vec![State::healthy(&self.bound)]
+    fn init_states(&self) -> Vec<ModelState> {
+        vec![ModelState::healthy(&self.bound)]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Step>) {
+    fn actions(&self, state: &ModelState, actions: &mut Vec<ModelStep>) {
         if state.broken.is_none() {
             self.steps(state, actions);
         }
     }
 
-    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+    fn next_state(&self, state: &ModelState, step: ModelStep) -> Option<ModelState> {
         let next = self.after(state, &step);
         if let Some(observer) = &self.observer {
-            observer.step(state, &next, self.bound.members);
+            observer.observe(state, &next, self.bound.members);
         }
         Some(next)
     }
@@ -59,35 +59,36 @@ impl Model for Protocol {
     }
 }
 
+/// A macro, because stateright takes function pointers, which cannot capture the invariant.
 macro_rules! never {
     ($($rule:ident),*) => {
-        vec![$(Property::always(words(Violation::$rule), |_: &Protocol, state: &State| {
+        vec![$(Property::always(describe(Violation::$rule), |_: &ProtocolModel, state: &ModelState| {
             state.broken != Some(Violation::$rule)
         })),*]
     };
 }
 
-fn words(rule: Violation) -> &'static str {
-    Violation::ALL.into_iter().find(|(known, _)| *known == rule).map_or("", |(_, words)| words)
+fn describe(rule: Violation) -> &'static str {
+    Violation::ALL.into_iter().find(|(known, _)| *known == rule).map_or("", |(_, text)| text)
 }
 
 /// All properties: the invariants, and the states that a correct protocol reaches.
-pub fn properties() -> Vec<Property<Protocol>> {
+pub fn properties() -> Vec<Property<ProtocolModel>> {
     let mut all = never![I1, I4, I5, I6, I8, I11, S1S8, S4, Capacity];
     all.extend([
         Property::sometimes(
             "another member leads a committed epoch with an open gate",
-            |_, state: &State| serves_after_failover(state),
+            |_, state: &ModelState| serves_after_failover(state),
         ),
         Property::sometimes(
             "a commit is acknowledged after a failover",
-            |protocol: &Protocol, state: &State| {
+            |protocol: &ProtocolModel, state: &ModelState| {
                 serves_after_failover(state)
                     && state.spent.writes == protocol.bound.writes
                     && state.relied.entries().filter(|entry| entry.timeline > 1).count() > 1
             },
         ),
-        Property::sometimes("the former leader follows the new one", |_, state: &State| {
+        Property::sometimes("the former leader follows the new one", |_, state: &ModelState| {
             let member = state.members.of(MemberIndex::A);
             member.streaming()
                 && state
@@ -98,7 +99,7 @@ pub fn properties() -> Vec<Property<Protocol>> {
     all
 }
 
-fn serves_after_failover(state: &State) -> bool {
+fn serves_after_failover(state: &ModelState) -> bool {
     state.record().is_some_and(|record| {
         let leader = state.members.of(record.leader);
         record.leader != MemberIndex::A
@@ -107,40 +108,47 @@ fn serves_after_failover(state: &State) -> bool {
     })
 }
 
-/// Every transition between phases of a member within the bound.
+/// Collects every transition between member phases that occurs within the bound.
 pub fn transitions(bound: Bound) -> Transitions {
-    let mut model = Protocol::new(bound);
-    let observer = Arc::new(Observer::default());
+    let mut model = ProtocolModel::new(bound);
+    let observer = Arc::new(TransitionObserver::default());
     model.observer = Some(observer.clone());
     let _ = model.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     observer.seen()
 }
 
-/// Searches all states within the bound, or until an invariant fails. Breadth first by default, which finds short paths
-/// to a violation. With `frugal`, depth first, so that millions of states fit in memory.
-pub fn check(bound: Bound, most: Option<usize>, frugal: bool) -> Verdict {
+/// Searches all states within the bound, or until an invariant fails or about `most` steps are taken. The
+/// search is breadth first, which finds short paths to a violation. With `frugal` it is depth first, so that
+/// millions of states fit in memory.
+pub fn check(bound: Bound, most: Option<usize>, frugal: bool) -> SearchResult {
     let began = Instant::now();
-    let model = Protocol::new(bound);
+    let model = ProtocolModel::new(bound);
     let mut builder = model.checker().finish_when(HasDiscoveries::AnyFailures);
     if let Some(most) = most {
         builder = builder.target_state_count(most);
     }
-    if frugal { judge(builder.spawn_dfs(), began, most) } else { judge(builder.spawn_bfs(), began, most) }
+    if frugal {
+        await_result(builder.spawn_dfs(), began, most)
+    } else {
+        await_result(builder.spawn_bfs(), began, most)
+    }
 }
 
-/// How often a long search says how far it is.
-const PROGRESS: Duration = Duration::from_secs(60);
-/// How often to check whether the search is over.
-const PACE: Duration = Duration::from_millis(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-fn judge(mut checker: impl Checker<Protocol>, began: Instant, most: Option<usize>) -> Verdict {
-    let mut told = began;
+fn await_result(
+    mut checker: impl Checker<ProtocolModel>,
+    began: Instant,
+    most: Option<usize>,
+) -> SearchResult {
+    let mut last_progress = began;
     for search in checker.handles() {
-        // Asks the thread itself, because one that panicked never reports that it is done.
+        // Poll the thread instead of the checker, which never reports the end of a thread that panicked.
         while !search.is_finished() {
-            std::thread::sleep(PACE);
-            if told.elapsed() >= PROGRESS {
-                told = Instant::now();
+            std::thread::sleep(POLL_INTERVAL);
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                last_progress = Instant::now();
                 eprintln!("{} s: {} states so far", began.elapsed().as_secs(), checker.unique_state_count());
             }
         }
@@ -150,23 +158,24 @@ fn judge(mut checker: impl Checker<Protocol>, began: Instant, most: Option<usize
     }
     let invariants: Vec<&'static str> = Violation::ALL.into_iter().map(|(_, words)| words).collect();
     let discoveries = checker.discoveries();
-    // Several violations may be found at once. Always report the one with the shortest way.
+    // Several violations may be found at once. Report the one with the shortest path, so that the output is
+    // reproducible.
     let broken = discoveries
         .iter()
         .filter(|(name, _)| invariants.contains(*name))
         .map(|(name, path)| (path.clone().into_actions(), *name))
-        .min_by_key(|(steps, name): &(Vec<Step>, _)| (steps.len(), *name))
+        .min_by_key(|(steps, name): &(Vec<ModelStep>, _)| (steps.len(), *name))
         .map(|(steps, name)| (name, steps.iter().map(|step| format!("{step:?}")).collect()));
     let unreached = properties()
         .into_iter()
         .map(|property| property.name)
         .filter(|name| !invariants.contains(name) && !discoveries.contains_key(name))
         .collect();
-    Verdict {
+    SearchResult {
         states: checker.unique_state_count(),
         steps: checker.state_count(),
         depth: checker.max_depth(),
-        decisions: checker.model().decider.asked(),
+        decisions: checker.model().decider.distinct_inputs(),
         cut: most.is_some_and(|most| checker.state_count() >= most),
         took: began.elapsed(),
         broken,

@@ -1,18 +1,20 @@
-//! `matriarch-model`: searches every state within a bound, and shows that the search can fail.
+//! The command line of `matriarch-model`: searches every state within a bound, or checks that mutations are
+//! detected.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use model::{Bound, Mutation, Transitions, Verdict, check, transitions};
+use model::{Bound, ModelMutation, SearchResult, Transitions, check, transitions};
 
-/// Checks the protocol exhaustively within small bounds. By default, uses the bounds that are fast enough for tests.
+/// Checks the protocol exhaustively within small bounds. By default, uses the bounds that are fast enough for
+/// tests.
 #[derive(Parser)]
 #[allow(clippy::struct_excessive_bools, reason = "a command line: one switch each")]
 struct Arguments {
-    /// Check only this bound, however large it is.
+    /// Checks only this bound, however large it is.
     #[arg(long)]
     bound: Option<String>,
     /// Prints the bounds, and what is checked in every state.
@@ -24,19 +26,20 @@ struct Arguments {
     /// Switches this rule off.
     #[arg(long, value_name = "RULE")]
     mutate: Option<String>,
-    /// Prints the members' phase transitions within the bound, in the form of the diagram in `docs/protocol.md`.
+    /// Prints the members' phase transitions within the bound, in the form of the diagram in
+    /// `docs/protocol.md`.
     #[arg(long)]
     transitions: bool,
-    /// Gives up after about so many steps: then nothing is proved.
+    /// Stops after about this many steps. An incomplete search proves nothing.
     #[arg(long, value_name = "STEPS")]
     most: Option<usize>,
-    /// Searches depth first, with a tenth of the memory. Paths to a violation get long, and the depth is meaningless.
+    /// Searches depth first, with a tenth of the memory. Paths to a violation get long, and the depth is
+    /// meaningless.
     #[arg(long)]
     frugal: bool,
 }
 
-/// Does what the command line asks for.
-pub(crate) fn run_task() -> Result<ExitCode> {
+pub(crate) fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     if arguments.list {
         print_bounds();
@@ -56,54 +59,49 @@ pub(crate) fn run_task() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if let Some(name) = &arguments.mutate {
-        let mutation = Mutation::named(name).with_context(|| format!("no rule is called {name}"))?;
+        let mutation = ModelMutation::named(name).with_context(|| format!("no rule is called {name}"))?;
         bounds = bounds.into_iter().map(|bound| mutation.apply(bound)).collect();
     }
     println!(
         "| bound | members | epochs | w | when short | crashes | commits | changes | unique states | steps | depth | calls of decide | seconds |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|---|---|");
-    let (mut well, mut states) = (true, 0);
-    for (bound, verdict) in
+    let (mut proved, mut states) = (true, 0);
+    for (bound, result) in
         search_in_parallel(bounds, |bound| check(bound.clone(), arguments.most, arguments.frugal))
     {
-        states += verdict.states;
-        println!("{}", table_row(&bound, &verdict));
-        well &= print_failure(&verdict) && !verdict.cut;
+        states += result.states;
+        println!("{}", table_row(&bound, &result));
+        print_failures(&result);
+        proved &= result.broken.is_none() && result.unreached.is_empty() && !result.cut;
     }
     println!();
-    println!(
-        "{states} unique states, {}",
-        if well { "every invariant holds in each of them" } else { "NOT PROVED" }
-    );
-    Ok(if well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let summary = if proved { "every invariant holds in each of them" } else { "NOT PROVED" };
+    println!("{states} unique states, {summary}");
+    Ok(if proved { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs these searches on all cores and returns the results in order. The last one starts first, because the
-/// largest come last. Each search has one thread, so that it always finds the states in the same order and
-/// counts the same.
-fn search_in_parallel<T: Sync, R: Send>(searches: Vec<T>, search: impl Fn(&T) -> R + Sync) -> Vec<(T, R)> {
+/// Runs the searches on all cores and returns the results in order. Starts with the last search, because the
+/// largest ones come last. Each search has a single thread, which makes its counts reproducible.
+fn search_in_parallel<T: Send, R: Send>(searches: Vec<T>, search: impl Fn(&T) -> R + Sync) -> Vec<(T, R)> {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let (left, done) = (AtomicUsize::new(searches.len()), Mutex::new(Vec::new()));
+    let threads = cores.min(searches.len());
+    let (queue, done) = (Mutex::new(searches.into_iter().enumerate()), Mutex::new(BTreeMap::new()));
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next_back();
     std::thread::scope(|scope| {
-        for _ in 0..cores.min(searches.len()) {
+        for _ in 0..threads {
             scope.spawn(|| {
-                while let Ok(after) =
-                    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
-                {
-                    let number = after - 1;
-                    let found = searches.get(number).map(&search);
-                    done.lock().unwrap_or_else(PoisonError::into_inner).push((number, found));
+                while let Some((index, input)) = next() {
+                    let result = search(&input);
+                    done.lock().unwrap_or_else(PoisonError::into_inner).insert(index, (input, result));
                 }
             });
         }
     });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
-    done.sort_by_key(|(number, _)| *number);
-    searches.into_iter().zip(done).filter_map(|(searched, (_, found))| Some((searched, found?))).collect()
+    done.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
 }
 
-fn table_row(bound: &Bound, verdict: &Verdict) -> String {
+fn table_row(bound: &Bound, result: &SearchResult) -> String {
     format!(
         "| {} | {} | {} | {} | {:?} | {} | {} | {} | {} | {} | {} | {} | {:.1} |",
         bound.name,
@@ -114,30 +112,28 @@ fn table_row(bound: &Bound, verdict: &Verdict) -> String {
         bound.crashes,
         bound.writes,
         bound.changes,
-        verdict.states,
-        verdict.steps,
-        verdict.depth,
-        verdict.decisions,
-        verdict.took.as_secs_f64()
+        result.states,
+        result.steps,
+        result.depth,
+        result.decisions,
+        result.took.as_secs_f64()
     )
 }
 
-/// Prints what is wrong, if anything.
-fn print_failure(verdict: &Verdict) -> bool {
-    if let Some((rule, steps)) = &verdict.broken {
+fn print_failures(result: &SearchResult) {
+    if let Some((rule, steps)) = &result.broken {
         println!("\nBROKEN: {rule}, after {} steps:", steps.len());
         for (n, step) in steps.iter().enumerate() {
             println!("{:>3} {step}", n + 1);
         }
-        return false;
+        return;
     }
-    for goal in &verdict.unreached {
+    for goal in &result.unreached {
         println!("\nNEVER REACHED: {goal}");
     }
-    if verdict.cut {
+    if result.cut {
         println!("\nCUT SHORT: not every state was seen");
     }
-    verdict.unreached.is_empty()
 }
 
 fn print_bounds() {
@@ -166,16 +162,16 @@ fn check_mutations() -> Result<ExitCode> {
     println!("|---|---|---|---|---|---|");
     let (mut caught, mut wrong) = (0, Vec::new());
     let mut searches = Vec::new();
-    for mutation in Mutation::ALL {
+    for mutation in ModelMutation::ALL {
         for name in mutation.bound.map_or_else(|| vec!["two", "three"], |name| vec![name]) {
             let bound = Bound::named(name).with_context(|| format!("no bound is called {name}"))?;
             searches.push((mutation, mutation.apply(bound)));
         }
     }
-    for ((mutation, bound), verdict) in
+    for ((mutation, bound), result) in
         search_in_parallel(searches, |(_, bound)| check(bound.clone(), None, false))
     {
-        let by = verdict
+        let by = result
             .broken
             .as_ref()
             .map(|(rule, steps)| (rule.split_once(' ').map_or(*rule, |(number, _)| number), steps.len()));
@@ -186,7 +182,7 @@ fn check_mutations() -> Result<ExitCode> {
         let (rule, steps) = by.map_or(("–", "–".to_owned()), |(rule, steps)| (rule, steps.to_string()));
         println!(
             "| {} | {} | {rule} | {} | {} | {steps} |",
-            mutation.name, mutation.what, bound.name, verdict.states
+            mutation.name, mutation.what, bound.name, result.states
         );
     }
     println!();

@@ -1,5 +1,5 @@
-//! The decisions that are possible in a state. Each is computed once, because `decide` is a pure function, and
-//! most states differ only in what the member does not know.
+//! Computes the actions that a member may take in a state. Results are cached: `decide` is a pure function,
+//! and most states differ only in facts that the member does not know.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ha::{Rules, Settings};
 
+use crate::action::ModelAction;
 use crate::bound::Bound;
-use crate::knowledge::{Act, Heard, Knowledge, OwnState, PeerState, ServerView};
+use crate::knowledge::{Heard, Knowledge, OwnState, PeerState, ServerView};
 use crate::member_index::{MemberIndex, PerMember};
-use crate::state::{Member, Server, State};
+use crate::state::{ModelMember, ModelServer, ModelState};
 
-/// A fast hash for keys that nobody chooses on purpose.
+/// A fast hash function. It need not resist collision attacks, because all keys come from the model.
 #[derive(Debug, Default)]
 struct FastHasher(u64);
 
@@ -24,9 +25,7 @@ impl Hasher for FastHasher {
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];
-            for (to, from) in word.iter_mut().zip(chunk) {
-                *to = *from;
-            }
+            word[..chunk.len()].copy_from_slice(chunk);
             self.write_u64(u64::from_ne_bytes(word));
         }
     }
@@ -48,65 +47,67 @@ impl Hasher for FastHasher {
     }
 }
 
-type Known<K, V> = Mutex<HashMap<K, V, BuildHasherDefault<FastHasher>>>;
+type MemoTable<K, V> = Mutex<HashMap<K, V, BuildHasherDefault<FastHasher>>>;
 
 /// `decide` with a cache.
 #[derive(Debug)]
 pub struct Decider {
     rules: Rules,
     settings: Settings,
+    /// A mutation: the agent relies on a new `synchronous_standby_names` as soon as `SHOW` returns it.
     believes_show: bool,
-    decided: Known<Knowledge, Arc<[Act]>>,
-    said: Known<OwnState, PeerState>,
+    decisions: MemoTable<Knowledge, Arc<[ModelAction]>>,
+    announcements: MemoTable<OwnState, PeerState>,
 }
 
 fn get_or_compute<K: Hash + Eq + Clone, V: Clone>(
-    memory: &Known<K, V>,
+    cache: &MemoTable<K, V>,
     key: &K,
-    make: impl FnOnce() -> V,
+    compute: impl FnOnce() -> V,
 ) -> V {
-    let mut known = memory.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(value) = known.get(key) {
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(value) = cache.get(key) {
         return value.clone();
     }
-    let value = make();
-    known.insert(key.clone(), value.clone());
+    let value = compute();
+    cache.insert(key.clone(), value.clone());
     value
 }
 
 impl Decider {
-    /// A cache for the rules and settings of this bound.
     pub fn new(bound: &Bound) -> Self {
         Self {
             rules: bound.rules,
             settings: bound.settings(),
             believes_show: !bound.world.names_surely_in_force,
-            decided: Mutex::default(),
-            said: Mutex::default(),
+            decisions: Mutex::default(),
+            announcements: Mutex::default(),
         }
     }
 
-    /// The number of different inputs of `decide`.
-    pub fn asked(&self) -> usize {
-        self.decided.lock().unwrap_or_else(PoisonError::into_inner).len()
+    pub fn distinct_inputs(&self) -> usize {
+        self.decisions.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// What a member would announce now.
-    pub fn said(&self, state: &State, who: MemberIndex) -> PeerState {
-        let own = self.own(state, who);
-        get_or_compute(&self.said, &own, || Knowledge::said(own.clone(), self.rules, &self.settings))
+    /// What the member would announce to its peers now.
+    pub fn announcement(&self, state: &ModelState, who: MemberIndex) -> PeerState {
+        let own = self.own_state(state, who);
+        get_or_compute(&self.announcements, &own, || {
+            Knowledge::announce(own.clone(), self.rules, &self.settings)
+        })
     }
 
-    /// Everything that `decide` may order this member to do now, whichever messages are lost or late.
-    pub fn acts(&self, state: &State, who: MemberIndex, members: usize) -> Vec<Act> {
-        let own = self.own(state, who);
+    /// Every action that `decide` may return for this member now, over all combinations of current, outdated
+    /// and lost announcements of its peers.
+    pub fn acts(&self, state: &ModelState, who: MemberIndex, members: usize) -> Vec<ModelAction> {
+        let own = self.own_state(state, who);
         if own.seen == ServerView::Starting {
             return Vec::new();
         }
         let mut heard = PerMember(MemberIndex::ALL.map(|_| vec![Heard::Nothing]));
         for other in MemberIndex::first(members).filter(|other| *other != who) {
             let options = heard.of_mut(other);
-            options.push(Heard::Now(self.said(state, other)));
+            options.push(Heard::Now(self.announcement(state, other)));
             options.extend(state.members.of(other).outlived.map(Heard::Report));
         }
         let mut acts = Vec::new();
@@ -114,7 +115,7 @@ impl Decider {
             for b in heard.of(MemberIndex::B) {
                 for c in heard.of(MemberIndex::C) {
                     let local = Knowledge { own: own.clone(), heard: PerMember([*a, *b, *c]) };
-                    let decided = get_or_compute(&self.decided, &local, || self.decide(&local));
+                    let decided = get_or_compute(&self.decisions, &local, || self.decide(&local));
                     for act in decided.iter() {
                         if !acts.contains(act) {
                             acts.push(act.clone());
@@ -126,26 +127,25 @@ impl Decider {
         acts
     }
 
-    fn decide(&self, local: &Knowledge) -> Arc<[Act]> {
+    fn decide(&self, local: &Knowledge) -> Arc<[ModelAction]> {
         let decision = local.decide(self.rules, &self.settings);
-        decision.actions.iter().filter_map(Act::of).collect()
+        decision.actions.iter().filter_map(ModelAction::of).collect()
     }
 
-    fn own(&self, state: &State, who: MemberIndex) -> OwnState {
+    fn own_state(&self, state: &ModelState, who: MemberIndex) -> OwnState {
         let member = state.members.of(who);
-        let known = state.numbered(member.known).cloned();
+        let known = state.record_at(member.known).cloned();
         let epoch = known.as_ref().map(|record| record.epoch);
-        let last = state.numbered(member.last_record).filter(|last| Some(last.epoch) > epoch).cloned();
+        let last = state.record_at(member.last_record).filter(|last| Some(last.epoch) > epoch).cloned();
         OwnState {
             who,
             boot: member.boot,
             sealed: member.sealed,
             last_epoch: member.last_epoch,
             last_timeline: member.last_timeline,
-            rewinding: member.rewinding,
             timeline: member.log.timeline(),
             end: member.log.end(),
-            seen: self.seen(state, who, member),
+            seen: self.server_view(state, who, member),
             known,
             last,
             swapping: member.unanswered.is_some(),
@@ -154,18 +154,18 @@ impl Decider {
         }
     }
 
-    fn seen(&self, state: &State, who: MemberIndex, member: &Member) -> ServerView {
+    fn server_view(&self, state: &ModelState, who: MemberIndex, member: &ModelMember) -> ServerView {
         match member.server {
-            Server::Down => ServerView::Down {
+            ModelServer::Down => ServerView::Down {
                 control: member.control,
                 was_standby: member.was_standby,
                 clean: member.clean,
             },
-            Server::Promoting { .. } => ServerView::Starting,
-            Server::Standby { upstream } => {
+            ModelServer::Promoting { .. } => ServerView::Starting,
+            ModelServer::Standby { upstream } => {
                 ServerView::Standby { upstream, streaming: upstream.is_some() && member.streaming() }
             }
-            Server::Primary(primary) => {
+            ModelServer::Primary(primary) => {
                 let names = match primary.next {
                     None => Some(primary.names),
                     Some(next) if self.believes_show => Some(next),

@@ -1,103 +1,94 @@
-//! What one member knows, in few bytes, and the view and memory that `decide` gets for it.
+//! A compact form of what one member knows, and its conversion into the `View` and `Memory` that `ha::decide`
+//! takes.
 //!
-//! The memory is rebuilt for each decision, so that it need not be part of the state. First come a few
-//! decisions long ago, on what was true then, whose actions are ignored. They leave the agent with old
-//! observations. The real decision is made an hour later, so that every wait is over: suspicion, ranks, grace,
-//! `shrinkAfter`. What else a memory holds is part of the state: the token, the reports that somebody may
-//! remember, that the log has diverged, and where the names came into force.
+//! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
+//! rebuild it, a few decisions are run at earlier times and their actions are ignored, which leaves old
+//! observations in the memory. The real decision follows an hour later, when every timeout has expired:
+//! suspicion, ranks, grace and `shrinkAfter`.
+//!
+//! The rest of the memory is part of the state: the token of a won election, seal reports that peers may
+//! remember, whether the log has diverged, and where `synchronous_standby_names` took effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ha::{
-    Action, Announcement, Bootstrap, Decision, Gate, Instant, Memory, Names, Peer, Position, Postgres,
-    Promise, Purpose, RecordView, Route, RouteAction, Rules, SealReport, ServerAction, Settings, Standby,
-    Stopped, Swap, Version, View, Walsender,
+    Announcement, Bootstrap, Decision, Gate, Instant, Memory, Names, Peer, Position, Postgres, Promise,
+    Purpose, RecordView, Route, Rules, SealReport, Settings, Standby, Stopped, Swap, Version, View,
+    Walsender,
 };
 
 use crate::member_index::{MemberIndex, PerMember};
-use crate::record::{Quorum, Record, epoch, lsn, node, pod_uid, small, timeline};
-use crate::state::{Report, Token, Upstream};
+use crate::record::{ModelRecord, Quorum, epoch, lsn, node, pod_uid, small, timeline};
+use crate::state::{ModelSealReport, ModelUpstream, Token};
 
 /// A PostgreSQL server as its agent sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ServerView {
-    /// Not running.
     Down {
         /// The control file's timeline.
         control: u8,
-        /// In recovery when it ran last.
+        /// Whether the server was in recovery when it last ran.
         was_standby: bool,
-        /// Stopped cleanly.
+        /// Whether the server shut down cleanly.
         clean: bool,
     },
     /// Starting or being promoted.
+    #[default]
     Starting,
-    /// In recovery.
     Standby {
-        /// Whom it streams from, or tries to.
-        upstream: Option<Upstream>,
-        /// It does.
+        /// The leader that the standby streams from, or tries to.
+        upstream: Option<ModelUpstream>,
         streaming: bool,
     },
-    /// Out of recovery.
     Primary {
-        /// The end of this start's first record.
+        /// The end of the first WAL record that the server wrote as a primary.
         first: u8,
-        /// Names surely in force.
+        /// `synchronous_standby_names`; `None` while a change has not reached every process.
         names: Option<Quorum>,
-        /// The end of the log when they came in force.
+        /// The end of the log when `names` took effect.
         since: u8,
+        /// Whether the gate is open.
         open: bool,
-        /// What has been replied by whom.
+        /// The flush position that each connected standby has reported.
         senders: PerMember<Option<u8>>,
     },
 }
 
-/// What a member knows by itself.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+/// What a member knows without hearing from its peers. Fields without a comment are copies from
+/// [`crate::state::ModelMember`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct OwnState {
-    /// Who it is.
     pub who: MemberIndex,
-    /// Its life.
     pub boot: u8,
-    /// Its promise.
     pub sealed: u8,
-    /// Its promise.
     pub last_epoch: u8,
-    /// Its promise.
     pub last_timeline: u8,
-    /// Its promise.
-    pub rewinding: bool,
-    /// The timeline of the last record of its log.
+    /// The timeline of the last record in the member's log.
     pub timeline: u8,
-    /// The end of its log.
+    /// The end of the member's log.
     pub end: u8,
-    /// Its Postgres.
     pub seen: ServerView,
-    /// The record that it has read.
-    pub known: Option<Arc<Record>>,
-    /// The record in its promise, when it knows no other.
-    pub last: Option<Arc<Record>>,
-    /// A swap's outcome is awaited.
+    /// The record that the agent last read from the API server.
+    pub known: Option<Arc<ModelRecord>>,
+    /// The record in the member's promise, if it has a higher epoch than `known`.
+    pub last: Option<Arc<ModelRecord>>,
+    /// Whether the agent is waiting for the answer to a compare-and-swap.
     pub swapping: bool,
-    /// A proof.
     pub token: Option<Token>,
-    /// Stopped to be rewound to the leader of this epoch.
     pub to_rewind: Option<u8>,
 }
 
-/// A peer's announcement, as far as a decision depends on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// The parts of a peer's announcement that decisions depend on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PeerState {
     boot: u8,
     record_epoch: u8,
     leads: Option<u8>,
     timeline: Option<u8>,
     sealed: u8,
-    /// Its seal report.
-    pub report: Option<Report>,
+    pub report: Option<ModelSealReport>,
     suspects: Option<u8>,
     released: bool,
     streams_from: Option<MemberIndex>,
@@ -108,27 +99,26 @@ pub struct PeerState {
 /// What a member knows of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Heard {
-    /// Nothing: its announcements were lost or are old.
+    /// The peer's announcements were lost or have expired.
     #[default]
     Nothing,
-    /// What it says now.
+    /// The peer's current announcement.
     Now(PeerState),
-    /// Only a report that it gave once.
-    Report(Report),
+    /// Only a seal report from an earlier announcement.
+    Report(ModelSealReport),
 }
 
 /// Everything that a decision depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Knowledge {
-    /// The member itself.
     pub own: OwnState,
     pub heard: PerMember<Heard>,
 }
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The instants of the rebuilt memory: when the names were first and again seen, everything else, and the
-/// decision.
+/// The time at a full hour. Rebuilding the memory uses hours 1 and 2 to observe `synchronous_standby_names`
+/// twice, and hour 3 for all other observations. The real decision is at hour 4.
 fn at(hour: u32) -> Instant {
     Instant(0).after(HOUR * hour)
 }
@@ -138,7 +128,7 @@ fn version() -> Version {
 }
 
 impl Knowledge {
-    /// The real decision.
+    /// Runs `ha::decide` with a rebuilt memory.
     pub fn decide(&self, rules: Rules, settings: &Settings) -> Decision {
         let mut memory = self.memory(rules, settings);
         self.inject_token(&mut memory);
@@ -147,7 +137,7 @@ impl Knowledge {
 
     fn memory(&self, rules: Rules, settings: &Settings) -> Memory {
         let mut memory = Memory::with_rules(rules);
-        if let Some((view, now)) = self.found_diverged(settings) {
+        if let Some((view, now)) = self.view_before_rewind(settings) {
             let _ = ha::decide(&mut memory, &view, now);
         }
         if let ServerView::Primary { since, .. } = self.own.seen {
@@ -164,49 +154,51 @@ impl Knowledge {
         memory
     }
 
-    /// This member's announcement. A leader's follows a decision without a wait. Any other member has heard
-    /// nobody for long, so that it suspects the leader if it may.
-    pub fn said(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
+    /// Computes the member's announcement. A primary announces right after its last observation. Any other
+    /// member announces after an hour without hearing from a peer, so it suspects the leader whenever the
+    /// protocol allows that.
+    pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };
         let mut memory = local.memory(rules, settings);
         let now = if leads { at(3) } else { at(4) };
         let view = local.view(settings, now, BTreeMap::new());
         let decision = ha::decide(&mut memory, &view, now);
-        let said = Announcement::compose(&view, &decision, "", now);
-        let report = said.report.as_ref().map(|report| Report {
+        let announced = Announcement::compose(&view, &decision, "", now);
+        let report = announced.report.as_ref().map(|report| ModelSealReport {
             below: small(report.sealed_below.0),
             timeline: small(report.position.timeline.0),
             end: small(report.position.lsn.0),
-            boot: small(said.boot.0),
-            released: said.released.then(|| small(said.record_epoch.0)),
+            boot: small(announced.boot.0),
+            released: announced.released.then(|| small(announced.record_epoch.0)),
         });
         PeerState {
-            boot: small(said.boot.0),
-            record_epoch: small(said.record_epoch.0),
-            leads: said.leads.map(|epoch| small(epoch.0)),
-            timeline: said.timeline.map(|timeline| small(timeline.0)),
-            sealed: small(said.sealed_below.0),
+            boot: small(announced.boot.0),
+            record_epoch: small(announced.record_epoch.0),
+            leads: announced.leads.map(|epoch| small(epoch.0)),
+            timeline: announced.timeline.map(|timeline| small(timeline.0)),
+            sealed: small(announced.sealed_below.0),
             report,
-            suspects: said.suspects.map(|epoch| small(epoch.0)),
-            released: said.released,
-            streams_from: said.streams_from.and_then(|id| MemberIndex::of(id.incarnation)),
-            flushed: said.flushed.map(|at| small(at.0)),
-            rewind_source: said.rewind_source,
+            suspects: announced.suspects.map(|epoch| small(epoch.0)),
+            released: announced.released,
+            streams_from: announced.streams_from.and_then(|id| MemberIndex::of(id.incarnation)),
+            flushed: announced.flushed.map(|at| small(at.0)),
+            rewind_source: announced.rewind_source,
         }
     }
 
     fn inject_token(&self, memory: &mut Memory) {
         let (Some(token), Some(known)) = (self.own.token, &self.own.known) else { return };
-        let mut record = known.real();
+        let mut record = known.to_real();
         record.epoch = epoch(token.epoch);
         record.timeline = timeline(token.timeline);
         let swap = Swap { expect: version(), record: Box::new(record), purpose: Purpose::Win };
         memory.won(swap.won(version()));
     }
 
-    /// What the agent saw before it stopped its server, because its log had diverged.
-    fn found_diverged(&self, settings: &Settings) -> Option<(View, Instant)> {
+    /// For a member that is stopped for a rewind, rebuilds the earlier view in which its agent found that the
+    /// log had diverged.
+    fn view_before_rewind(&self, settings: &Settings) -> Option<(View, Instant)> {
         let known = self.own.known.as_ref()?;
         if self.own.to_rewind != Some(known.epoch) {
             return None;
@@ -218,40 +210,31 @@ impl Knowledge {
             record_epoch: known.epoch,
             leads: Some(known.epoch),
             timeline: Some(known.timeline),
-            sealed: 0,
-            report: None,
-            suspects: None,
-            released: false,
-            streams_from: None,
-            flushed: None,
             rewind_source: true,
+            ..PeerState::default()
         };
         local.heard = PerMember::default();
         *local.heard.of_mut(known.leader) = Heard::Now(leader);
         Some((local.view(settings, at(2), local.peers(at(2), false)), at(2)))
     }
 
-    /// What was heard at this instant. In the past, also what is only remembered now.
+    /// The peers as heard at `heard_at`. Outdated seal reports are included only in views of the `past`, from
+    /// which they enter the memory.
     fn peers(&self, heard_at: Instant, past: bool) -> BTreeMap<ha::MemberName, Peer> {
         let mut peers = BTreeMap::new();
         for who in MemberIndex::ALL {
             let announcement = match self.heard.of(who) {
-                Heard::Now(said) => said.announcement(who),
+                Heard::Now(announced) => announced.to_real(who),
                 Heard::Report(report) if past => {
-                    let said = PeerState {
+                    let announced = PeerState {
                         boot: report.boot,
                         record_epoch: report.released.unwrap_or(0),
-                        leads: None,
-                        timeline: None,
                         sealed: report.below,
                         report: Some(*report),
-                        suspects: None,
                         released: report.released.is_some(),
-                        streams_from: None,
-                        flushed: None,
-                        rewind_source: false,
+                        ..PeerState::default()
                     };
-                    said.announcement(who)
+                    announced.to_real(who)
                 }
                 _ => continue,
             };
@@ -266,7 +249,7 @@ impl Knowledge {
         let record = match &own.known {
             None => RecordView::Unknown { why: "not read yet".to_owned() },
             Some(known) => RecordView::Known {
-                record: Box::new(known.real()),
+                record: Box::new(known.to_real()),
                 version: version(),
                 lease_uid: "lease".to_owned(),
                 confirmed_at: now,
@@ -303,8 +286,7 @@ impl OwnState {
         promise.last_timeline = timeline(self.last_timeline);
         promise.system_identifier = Some(1);
         promise.bootstrap = Bootstrap::Member;
-        promise.rewinding = self.rewinding;
-        promise.last_record = self.last.as_ref().map(|record| record.real());
+        promise.last_record = self.last.as_ref().map(|record| record.to_real());
         promise
     }
 
@@ -323,7 +305,7 @@ impl OwnState {
             ServerView::Starting => Postgres::Starting,
             ServerView::Standby { upstream, streaming } => Postgres::Standby(Standby {
                 timeline: timeline(self.timeline),
-                upstream: upstream.map(Upstream::real),
+                upstream: upstream.map(ModelUpstream::to_real),
                 streaming: *streaming,
                 received: streaming.then(|| lsn(self.end)),
                 received_at: None,
@@ -349,10 +331,7 @@ impl OwnState {
                     first_record: lsn(*first),
                     fence_xid: Some(1),
                     walsenders,
-                    prepared: MemberIndex::ALL
-                        .into_iter()
-                        .map(MemberIndex::incarnation)
-                        .collect::<BTreeSet<_>>(),
+                    prepared: MemberIndex::ALL.map(MemberIndex::incarnation).into(),
                     provisioned: true,
                     wal_begins: None,
                 }))
@@ -361,9 +340,8 @@ impl OwnState {
     }
 }
 
-impl Upstream {
-    /// As the real one.
-    pub fn real(self) -> ha::Upstream {
+impl ModelUpstream {
+    pub fn to_real(self) -> ha::Upstream {
         ha::Upstream {
             member: self.member.id(),
             boot: ha::Boot(u64::from(self.boot)),
@@ -372,7 +350,6 @@ impl Upstream {
         }
     }
 
-    /// From the real one.
     pub fn of(real: &ha::Upstream) -> Option<Self> {
         let member = MemberIndex::of(real.member.incarnation)?;
         Some(Self { member, boot: small(real.boot.0), epoch: small(real.epoch.0) })
@@ -380,137 +357,28 @@ impl Upstream {
 }
 
 impl PeerState {
-    fn announcement(&self, who: MemberIndex) -> Announcement {
-        // The real code makes it from an empty member, so that everything that the model leaves out has its
-        // usual value.
-        let nobody = OwnState {
-            who,
-            boot: self.boot,
-            sealed: 0,
-            last_epoch: 0,
-            last_timeline: 0,
-            rewinding: false,
-            timeline: 0,
-            end: 0,
-            seen: ServerView::Starting,
-            known: None,
-            last: None,
-            swapping: false,
-            token: None,
-            to_rewind: None,
-        };
-        let local = Knowledge { own: nobody, heard: PerMember::default() };
+    fn to_real(self, who: MemberIndex) -> Announcement {
+        // Let the real code compose the announcement of an empty member, so that all fields that the model
+        // leaves out get their usual values.
+        let own = OwnState { who, boot: self.boot, ..OwnState::default() };
+        let local = Knowledge { own, heard: PerMember::default() };
         let settings = Settings::new([]);
         let view = local.view(&settings, at(4), BTreeMap::new());
-        let mut said = Announcement::compose(&view, &Decision::default(), "", at(4));
-        said.record_epoch = epoch(self.record_epoch);
-        said.condition = ha::Condition::Standby;
-        said.leads = self.leads.map(epoch);
-        said.timeline = self.timeline.map(timeline);
-        said.sealed_below = epoch(self.sealed);
-        said.report = self.report.map(|report| SealReport {
+        let mut announced = Announcement::compose(&view, &Decision::default(), "", at(4));
+        announced.record_epoch = epoch(self.record_epoch);
+        announced.condition = ha::Condition::Standby;
+        announced.leads = self.leads.map(epoch);
+        announced.timeline = self.timeline.map(timeline);
+        announced.sealed_below = epoch(self.sealed);
+        announced.report = self.report.map(|report| SealReport {
             sealed_below: epoch(report.below),
             position: Position { timeline: timeline(report.timeline), lsn: lsn(report.end) },
         });
-        said.suspects = self.suspects.map(epoch);
-        said.released = self.released;
-        said.streams_from = self.streams_from.map(MemberIndex::id);
-        said.flushed = self.flushed.map(lsn);
-        said.rewind_source = self.rewind_source;
-        said
-    }
-}
-
-/// An action of a decision, in few bytes.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Act {
-    /// Seal below this epoch.
-    Seal(u8),
-    /// Try this record.
-    Swap(Arc<Record>, SwapKind),
-    /// Promote under this epoch.
-    Promote { epoch: u8, timeline: u8, names: Quorum },
-    /// Start as primary under this epoch.
-    StartPrimary { epoch: u8, names: Quorum },
-    /// Start in recovery.
-    StartStandby,
-    /// Stream from this leader.
-    Follow(Upstream),
-    /// Stop, cleanly or not.
-    Stop { fast: bool },
-    /// Rewind to this leader.
-    Rewind(Upstream),
-    /// Rebuild from this leader.
-    Reclone(Upstream),
-    /// Put these names in force.
-    SetNames(Quorum),
-    /// Admit clients.
-    OpenGate,
-}
-
-/// A swap's purpose.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum SwapKind {
-    /// Won.
-    Win,
-    /// Led on.
-    LeadOn,
-    /// The epoch is committed.
-    CommitEpoch,
-    /// Widened.
-    Widen,
-    /// Narrowed.
-    Narrow,
-    /// Anything else.
-    Other,
-}
-
-impl Act {
-    /// The model's form of an action. None if it has no effect in the model.
-    pub fn of(action: &Action) -> Option<Self> {
-        Some(match action {
-            Action::Swap(swap) => {
-                let why = match swap.purpose {
-                    Purpose::Win => SwapKind::Win,
-                    Purpose::LeadOn => SwapKind::LeadOn,
-                    Purpose::CommitEpoch => SwapKind::CommitEpoch,
-                    Purpose::Widen => SwapKind::Widen,
-                    Purpose::Narrow => SwapKind::Narrow,
-                    Purpose::Bootstrap | Purpose::Force | Purpose::Handover | Purpose::Renew => {
-                        SwapKind::Other
-                    }
-                };
-                Self::Swap(Record::of(&swap.record)?, why)
-            }
-            Action::Server(action) => Self::of_server_action(action)?,
-            Action::Route(RouteAction::Publish { .. } | RouteAction::Retract) => return None,
-        })
-    }
-
-    fn of_server_action(action: &ServerAction) -> Option<Self> {
-        Some(match action {
-            ServerAction::Seal { below } => Self::Seal(small(below.0)),
-            ServerAction::Promote { fence, timeline, names } => Self::Promote {
-                epoch: small(fence.epoch().0),
-                timeline: small(timeline.0),
-                names: Quorum::of(names),
-            },
-            ServerAction::StartPrimary { fence, names } => {
-                Self::StartPrimary { epoch: small(fence.epoch().0), names: Quorum::of(names) }
-            }
-            ServerAction::StartStandby => Self::StartStandby,
-            ServerAction::Follow { upstream } => Self::Follow(Upstream::of(upstream)?),
-            ServerAction::Stop { mode } => Self::Stop { fast: *mode == ha::StopMode::Fast },
-            ServerAction::Rewind { from } => Self::Rewind(Upstream::of(from)?),
-            ServerAction::Reclone { from, .. } => Self::Reclone(Upstream::of(from)?),
-            ServerAction::SetNames { names } => Self::SetNames(Quorum::of(names)),
-            ServerAction::OpenGate => Self::OpenGate,
-            // The model begins with whole copies, and has neither slots nor roles.
-            ServerAction::Initialise
-            | ServerAction::WipeUnrecorded
-            | ServerAction::Clone { .. }
-            | ServerAction::Prepare { .. }
-            | ServerAction::Provision => return None,
-        })
+        announced.suspects = self.suspects.map(epoch);
+        announced.released = self.released;
+        announced.streams_from = self.streams_from.map(MemberIndex::id);
+        announced.flushed = self.flushed.map(lsn);
+        announced.rewind_source = self.rewind_source;
+        announced
     }
 }

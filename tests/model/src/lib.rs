@@ -1,27 +1,32 @@
-//! A model checker for the protocol: within small bounds it tries every order of decisions, losses, delays and
-//! crashes.
+//! A model checker for the failover protocol. Within small bounds, it tries every order of decisions, lost
+//! and delayed messages, and crashes.
 //!
-//! It uses `ha::decide`, the code of the agent and the simulator. The world around it is as small as possible.
-//! Where the model is not exact, it allows more than reality does:
+//! It runs `ha::decide`, the same code as the agent and the simulator, in a minimal environment. Where the
+//! model is not exact, it allows more behaviors than reality does:
 //!
-//! - No time. A decision is made an hour after everything that is remembered, on announcements that were just heard
-//!   or lost. So every suspicion is possible at any moment, and no wait protects anybody (`knowledge`).
-//! - No memory in the state. It is rebuilt for each decision. What it holds besides observations is part of the state:
-//!   proofs, reports that members gave once, and where names came into force.
-//! - Announcements are current or lost. Of older ones only seal reports matter. Anybody may remember the newest report
-//!   that a member would no longer give (`state`, `outlived`).
-//! - A swap takes effect at once or never. Its answer comes at any later time or never. Snapshots of the record may
-//!   be old for any time.
-//! - Each action of a decision is a step of its own. A seal with its report is one step, and so is a rewind with a start.
-//!   Promotions, changes of names and streams are several steps (`step`).
-//! - Equal states are merged: records that nobody knows any more are dropped, and log records are renumbered.
+//! - There is no time. Each decision runs an hour after everything that the agent remembers, with
+//!   announcements that were either just heard or lost. So a member may suspect the leader at any moment, and
+//!   safety cannot depend on a timeout ([`knowledge`]).
+//! - The agent's memory is rebuilt for each decision. The state holds only the parts that are not
+//!   observations: tokens of won elections, earlier seal reports, and where `synchronous_standby_names` took
+//!   effect.
+//! - An announcement is either current or lost. Of older announcements only seal reports matter: any peer may
+//!   remember the newest report that a member would no longer give (`outlived` in [`state`]).
+//! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
+//!   never. An agent's copy of the record may stay outdated for any time.
+//! - Each action of a decision is a separate step. A seal and its report are one step, and so is a whole
+//!   rewind. Promotions, changes of `synchronous_standby_names` and streaming take several steps ([`step`]).
+//! - Equivalent states are merged: versions of the record that no member knows are dropped, and WAL records
+//!   are renumbered.
 //!
-//! `matriarch-model --mutations` shows that the search finds errors. The states that it must reach show that it
-//! means something (`check`).
+//! `matriarch-model --mutations` shows that the search does find errors. [`check`](mod@check) also requires
+//! that certain states are reached, so that the search cannot pass trivially.
 
+pub mod action;
 pub mod bound;
 pub mod check;
 pub mod decider;
+mod effects;
 pub mod invariants;
 pub mod knowledge;
 pub mod log;
@@ -33,6 +38,6 @@ pub mod state;
 pub mod step;
 
 pub use bound::Bound;
-pub use check::{Verdict, check, transitions};
-pub use mutation::Mutation;
-pub use phase::{Phase, Transitions};
+pub use check::{SearchResult, check, transitions};
+pub use mutation::ModelMutation;
+pub use phase::{MemberPhase, Transitions};

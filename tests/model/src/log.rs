@@ -1,46 +1,44 @@
-//! The write-ahead log of one member: at most ten records, one unit of LSN each.
+//! The write-ahead log of one member: at most ten records, each one unit of LSN long.
 //!
-//! Each record has a unique id, so two logs agree where their ids agree; PostgreSQL itself compares only timelines
-//! ([`Log::attaches_to`]). Everything written counts as flushed, because members only ever report flush positions.
+//! Each record has a unique id, so the model can compare two logs by content. PostgreSQL itself compares only
+//! timelines ([`ModelWal::attaches_to`]). Everything that is written counts as flushed, because members
+//! report only flush positions.
 
 use std::fmt;
 
 use ha::{Lsn, Position, Timeline};
 
-/// The most records that a log holds. A bound that needs more fails with `Violation::Capacity`.
+/// The maximum number of records in a log. A search that needs more fails with `Violation::Capacity`.
 pub const CAPACITY: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Entry {
-    /// Unique in the world; renumbered in the canonical form.
+pub struct ModelWalRecord {
+    /// Unique among all members. Renumbered when a state is brought into its canonical form.
     pub id: u8,
-    /// The timeline that it was written on.
     pub timeline: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Log {
+pub struct ModelWal {
     len: u8,
-    entries: [Entry; CAPACITY],
+    entries: [ModelWalRecord; CAPACITY],
 }
 
-impl Log {
+impl ModelWal {
     pub const fn end(&self) -> u8 {
         self.len
     }
 
-    /// The records in order.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> + '_ {
+    pub fn entries(&self) -> impl Iterator<Item = ModelWalRecord> + '_ {
         self.entries.iter().copied().take(usize::from(self.len))
     }
 
-    /// The same, to renumber them.
-    pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+    pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut ModelWalRecord> {
         self.entries.iter_mut().take(usize::from(self.len))
     }
 
     /// The record that begins at this position.
-    pub fn after(&self, end: u8) -> Option<Entry> {
+    pub fn after(&self, end: u8) -> Option<ModelWalRecord> {
         self.entries().nth(usize::from(end))
     }
 
@@ -49,14 +47,13 @@ impl Log {
         self.entries().last().map_or(0, |entry| entry.timeline)
     }
 
-    /// The end as a position.
     pub fn position(&self) -> Position {
         Position { timeline: Timeline(u32::from(self.timeline())), lsn: Lsn(u64::from(self.len)) }
     }
 
-    /// Writes a record; false when there is no room.
+    /// Appends a record. Returns false if the log is full.
     #[must_use]
-    pub fn push(&mut self, entry: Entry) -> bool {
+    pub fn push(&mut self, entry: ModelWalRecord) -> bool {
         let Some(free) = self.entries.get_mut(usize::from(self.len)) else { return false };
         *free = entry;
         self.len += 1;
@@ -73,25 +70,25 @@ impl Log {
         prefix
     }
 
-    /// The length of the common beginning, by content.
+    /// The length of the common prefix, compared by content.
     pub fn common(&self, other: &Self) -> u8 {
         let agree = self.entries().zip(other.entries()).take_while(|(one, two)| one.id == two.id);
         agree.fold(0, |n, _| n + 1)
     }
 
-    /// Whether everything in `other` is in this log, in the same order.
+    /// Whether `other` is a prefix of this log.
     pub fn holds(&self, other: &Self) -> bool {
         self.common(other) == other.end()
     }
 
-    /// Whether a standby with this log can stream from a server with that one, as far as PostgreSQL can tell.
+    /// Whether PostgreSQL would let a standby with this log stream from a server with the log `upstream`.
     pub fn attaches_to(&self, upstream: &Self) -> bool {
         self.end() <= upstream.end()
             && self.entries().zip(upstream.entries()).all(|(one, two)| one.timeline == two.timeline)
     }
 }
 
-impl fmt::Debug for Log {
+impl fmt::Debug for ModelWal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let texts: Vec<String> =
             self.entries().map(|entry| format!("{}@{}", entry.id, entry.timeline)).collect();

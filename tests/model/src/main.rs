@@ -1,4 +1,4 @@
-//! The model checker as a program.
+//! The entry point of `matriarch-model`.
 
 mod cli;
 
@@ -7,5 +7,5 @@ use std::process::ExitCode;
 use anyhow::Result;
 
 fn main() -> Result<ExitCode> {
-    cli::run_task()
+    cli::main()
 }

@@ -4,38 +4,31 @@ use std::fmt;
 
 use ha::{Incarnation, MemberId, MemberName};
 
-/// One of at most three members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The members `pg-0`, `pg-1` and `pg-2`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum MemberIndex {
-    /// `pg-0`.
+    #[default]
     A,
-    /// `pg-1`.
     B,
-    /// `pg-2`.
     C,
 }
 
 impl MemberIndex {
     pub const ALL: [Self; 3] = [Self::A, Self::B, Self::C];
 
-    /// The first `n`.
     pub fn first(n: usize) -> impl Iterator<Item = Self> + Clone {
         Self::ALL.into_iter().take(n)
     }
 
     pub const fn ordinal(self) -> u8 {
-        match self {
-            Self::A => 0,
-            Self::B => 1,
-            Self::C => 2,
-        }
+        self as u8
     }
 
     pub fn name(self) -> MemberName {
         MemberName(format!("pg-{}", self.ordinal()))
     }
 
-    /// The incarnation: no volume is lost in the model.
+    /// A constant for each member, because no volume is ever lost in the model.
     pub const fn incarnation(self) -> Incarnation {
         Incarnation(0xA0 + self.ordinal() as u64)
     }
@@ -50,32 +43,21 @@ impl MemberIndex {
     }
 }
 
-/// One thing for each member.
+/// One value for each member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PerMember<T>(pub [T; 3]);
 
 impl<T> PerMember<T> {
     pub const fn of(&self, who: MemberIndex) -> &T {
-        let [a, b, c] = &self.0;
-        match who {
-            MemberIndex::A => a,
-            MemberIndex::B => b,
-            MemberIndex::C => c,
-        }
+        &self.0[who as usize]
     }
 
     pub const fn of_mut(&mut self, who: MemberIndex) -> &mut T {
-        let [a, b, c] = &mut self.0;
-        match who {
-            MemberIndex::A => a,
-            MemberIndex::B => b,
-            MemberIndex::C => c,
-        }
+        &mut self.0[who as usize]
     }
 
-    /// Made from each member.
-    pub fn from_fn(mut make: impl FnMut(MemberIndex) -> T) -> Self {
-        Self(MemberIndex::ALL.map(&mut make))
+    pub fn from_fn(make: impl FnMut(MemberIndex) -> T) -> Self {
+        Self(MemberIndex::ALL.map(make))
     }
 }
 
@@ -100,7 +82,6 @@ impl MemberSet {
         self.0 == 0
     }
 
-    /// The members in order.
     pub fn iter(self) -> impl Iterator<Item = MemberIndex> {
         MemberIndex::ALL.into_iter().filter(move |who| self.contains(*who))
     }

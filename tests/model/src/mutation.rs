@@ -1,24 +1,23 @@
-//! Rules that are switched off one at a time. The search must then find a violation, unless the rule serves only
-//! redundancy or progress, or guards against something outside the model.
+//! Mutations that each switch off one rule of the protocol. The search must then find a violation, unless the
+//! rule only serves redundancy or progress, or guards against something outside the model.
 
 use ha::{Rule, Rules};
 
-use crate::bound::{Bound, WorldRules};
+use crate::bound::{Bound, EnvironmentRules};
 
-/// A rule switched off.
 #[derive(Debug, Clone, Copy)]
-pub struct Mutation {
-    /// Its name, the same as in the simulator's table.
+pub struct ModelMutation {
+    /// The same name as in the simulator's list of mutations.
     pub name: &'static str,
-    /// What is switched off, in words.
+    /// What goes wrong without the rule.
     pub what: &'static str,
-    /// The smallest bound that finds it; none when no bound does.
+    /// The smallest bound in which the search finds a violation; `None` if it finds none in any bound.
     pub bound: Option<&'static str>,
-    switch: fn(&mut Rules, &mut WorldRules),
+    switch: fn(&mut Rules, &mut EnvironmentRules),
 }
 
-impl Mutation {
-    /// The bound without this rule.
+impl ModelMutation {
+    /// Returns the bound with the rule switched off.
     pub fn apply(&self, mut bound: Bound) -> Bound {
         (self.switch)(&mut bound.rules, &mut bound.world);
         bound
@@ -77,14 +76,16 @@ impl Mutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority: one life, one process here",
             bound: None,
-            // With `HeardGeneration`, the leader would be fenced and restarted for ever, which exceeds any bound.
+            // With `HeardGeneration` left on, the leader would be fenced and restarted forever, which exceeds
+            // any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {
             name: "late-proof",
             what: "a late proof of a win is used although the winner has sealed itself against that epoch (I2)",
             bound: Some("two-three"),
-            // A winner that waits for its proof does not seal itself against its win.
+            // `WaitForProof` must be off too, because a winner that waits for the proof of its win never
+            // seals against that epoch.
             switch: |r, _| *r = r.without(Rule::SealBindsToken).without(Rule::WaitForProof),
         },
         Self {

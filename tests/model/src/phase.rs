@@ -1,97 +1,95 @@
 //! The phases of a member, as in the diagram in `docs/protocol.md`.
 //!
-//! `decide` has no such states. The phases are for people. `tests/transitions.rs` checks that the transitions
-//! in the diagram are exactly those that the model checker and the simulator see.
+//! The phases exist only for documentation; `decide` has no such states. `tests/transitions.rs` checks that
+//! the diagram has exactly the transitions that occur in the model checker and the simulator.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use crate::member_index::MemberIndex;
-use crate::state::{Server, State};
+use crate::state::{ModelServer, ModelState};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Phase {
-    /// Its Postgres does not run.
+pub enum MemberPhase {
+    /// PostgreSQL is not running.
     Down,
-    /// A standby off every stream, which may follow.
+    /// A standby without an upstream, which is free to follow a leader.
     Detached,
     /// A standby that streams from the recorded leader, or tries to.
     Following,
-    /// A standby sealed above the epoch of the record: it reports, and may win.
+    /// A standby whose seal is above the epoch of the record. It reports its position and may win the
+    /// election.
     Sealed,
-    /// A standby that the record names: it has won, or was the primary before it stopped.
+    /// A standby that the record names as the leader: it has won an election, or was the primary before it
+    /// stopped.
     Recorded,
-    /// Being promoted.
     Promoting,
-    /// Out of recovery with a closed gate.
+    /// A primary whose gate is closed, so clients cannot connect yet.
     Gated,
-    /// Out of recovery with an open gate.
+    /// A primary whose gate is open.
     Leading,
-    /// Out of recovery although the record that it knows does not name this life of it.
+    /// A primary that knows a record which names another member, or an earlier life of this member.
     Deposed,
 }
 
-/// What a PostgreSQL server does, as far as the phase depends on it.
+/// The state of a PostgreSQL server, as far as the phase depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Runs {
+pub enum ServerActivity {
     /// Stopped, or starting.
-    No,
-    /// In recovery.
-    Recovers {
-        /// `primary_conninfo` is set.
+    Down,
+    /// `upstream` is whether `primary_conninfo` is set.
+    Standby {
         upstream: bool,
     },
-    /// A promotion is under way.
-    Promotes,
-    /// It is out of recovery.
+    Promoting,
+    /// `open` is whether the gate is open.
     Primary {
-        /// Its gate is open.
         open: bool,
     },
 }
 
-/// What the phase depends on.
+/// The facts that determine a member's phase.
 #[derive(Debug, Clone, Copy)]
-pub struct Facts {
-    pub runs: Runs,
+pub struct PhaseFacts {
+    pub server: ServerActivity,
     /// The seal in the member's promise.
     pub sealed_below: u64,
-    /// The epoch of the record that it goes by; 0 for none.
+    /// The epoch of the newest record that the member knows; 0 if it knows none.
     pub epoch: u64,
-    /// That record names this member.
+    /// Whether that record names this member as the leader.
     pub recorded: bool,
-    /// That record names the member's current life.
+    /// Whether that record names the member's current life, that is, the current run of its supervisor.
     pub this_life: bool,
 }
 
-impl Phase {
-    pub const fn of(facts: &Facts) -> Self {
-        match facts.runs {
-            Runs::No => Self::Down,
-            Runs::Promotes => Self::Promoting,
-            Runs::Primary { .. } if !(facts.recorded && facts.this_life) => Self::Deposed,
-            Runs::Primary { open: true } => Self::Leading,
-            Runs::Primary { open: false } => Self::Gated,
-            Runs::Recovers { .. } if facts.recorded => Self::Recorded,
-            Runs::Recovers { .. } if facts.sealed_below > facts.epoch => Self::Sealed,
-            Runs::Recovers { upstream: true } => Self::Following,
-            Runs::Recovers { upstream: false } => Self::Detached,
+impl MemberPhase {
+    pub const fn of(facts: &PhaseFacts) -> Self {
+        match facts.server {
+            ServerActivity::Down => Self::Down,
+            ServerActivity::Promoting => Self::Promoting,
+            ServerActivity::Primary { .. } if !(facts.recorded && facts.this_life) => Self::Deposed,
+            ServerActivity::Primary { open: true } => Self::Leading,
+            ServerActivity::Primary { open: false } => Self::Gated,
+            ServerActivity::Standby { .. } if facts.recorded => Self::Recorded,
+            ServerActivity::Standby { .. } if facts.sealed_below > facts.epoch => Self::Sealed,
+            ServerActivity::Standby { upstream: true } => Self::Following,
+            ServerActivity::Standby { upstream: false } => Self::Detached,
         }
     }
 }
 
-impl State {
-    pub fn phase(&self, who: MemberIndex) -> Phase {
+impl ModelState {
+    pub fn phase(&self, who: MemberIndex) -> MemberPhase {
         let member = self.members.of(who);
-        let runs = match member.server {
-            Server::Down => Runs::No,
-            Server::Standby { upstream } => Runs::Recovers { upstream: upstream.is_some() },
-            Server::Promoting { .. } => Runs::Promotes,
-            Server::Primary(primary) => Runs::Primary { open: primary.open },
+        let server = match member.server {
+            ModelServer::Down => ServerActivity::Down,
+            ModelServer::Standby { upstream } => ServerActivity::Standby { upstream: upstream.is_some() },
+            ModelServer::Promoting { .. } => ServerActivity::Promoting,
+            ModelServer::Primary(primary) => ServerActivity::Primary { open: primary.open },
         };
-        let record = self.numbered(member.known).or_else(|| self.numbered(member.last_record));
-        Phase::of(&Facts {
-            runs,
+        let record = self.record_at(member.known).or_else(|| self.record_at(member.last_record));
+        MemberPhase::of(&PhaseFacts {
+            server,
             sealed_below: u64::from(member.sealed),
             epoch: record.map_or(0, |record| u64::from(record.epoch)),
             recorded: record.is_some_and(|record| record.leader == who),
@@ -101,15 +99,14 @@ impl State {
 }
 
 /// Changes of phase, as (from, to).
-pub type Transitions = BTreeSet<(Phase, Phase)>;
+pub type Transitions = BTreeSet<(MemberPhase, MemberPhase)>;
 
-/// Notes every transition of a search.
+/// Collects the phase transitions that occur during a search.
 #[derive(Debug, Default)]
-pub struct Observer(Mutex<Transitions>);
+pub struct TransitionObserver(Mutex<Transitions>);
 
-impl Observer {
-    /// One step of the world.
-    pub(crate) fn step(&self, before: &State, after: &State, members: usize) {
+impl TransitionObserver {
+    pub(crate) fn observe(&self, before: &ModelState, after: &ModelState, members: usize) {
         for who in MemberIndex::first(members) {
             let change = (before.phase(who), after.phase(who));
             if change.0 != change.1 {

@@ -1,8 +1,8 @@
-//! The record, in as few bytes as the search needs, with its conversion from and to the real one.
+//! A compact form of the record on the Lease, and its conversion from and to `ha::Record`.
 //!
-//! It lacks what no decision in the model depends on: nodes (each member has its own), UIDs, the number and
-//! epochs of past terms, and terms that continued a timeline (they change neither the path of timelines nor the
-//! highest one).
+//! It omits what no decision in the model depends on: nodes (each member has its own), UIDs, and the number
+//! and epochs of past terms. It also omits terms that continued a timeline, because they change neither the
+//! timeline history nor the highest timeline.
 
 use std::sync::Arc;
 
@@ -11,22 +11,23 @@ use ha::{Boot, Epoch, HistoryEntry, LeaderId, Lsn, Names, Phase, Timeline};
 use crate::member_index::{MemberIndex, MemberSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Electorate {
+pub struct ModelElectorate {
     /// The standbys.
     pub members: MemberSet,
     /// How many standbys must flush a commit (w).
     pub acks: u8,
-    /// The leader in whose term it was made.
+    /// The leader in whose term the electorate was created.
     pub leader: MemberIndex,
 }
 
-impl Electorate {
-    /// Whether these flushers let a commit through.
+impl ModelElectorate {
+    /// Whether a commit is acknowledged once these members have flushed it.
     pub fn acknowledged_by(&self, flushed: MemberSet) -> bool {
         self.members.iter().filter(|who| flushed.contains(*who)).count() >= usize::from(self.acks)
     }
 
-    /// Whether these sealed members satisfy it: its leader, or N − w + 1 of its standbys.
+    /// Whether these seals prevent any further commit in this electorate. That takes the seal of its leader,
+    /// or of N − w + 1 of its N standbys.
     pub fn satisfied_by(&self, sealed: MemberSet) -> bool {
         let seals = self.members.iter().filter(|who| sealed.contains(*who)).count();
         sealed.contains(self.leader)
@@ -37,9 +38,7 @@ impl Electorate {
 /// `synchronous_standby_names`: any `acks` of `members`. Empty for a leader that commits alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Quorum {
-    /// Whose flush counts.
     pub members: MemberSet,
-    /// How many of them.
     pub acks: u8,
 }
 
@@ -65,7 +64,7 @@ impl Quorum {
     }
 }
 
-/// A term that began with a timeline of its own.
+/// A term that started a new timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Term {
     pub timeline: u8,
@@ -74,34 +73,34 @@ pub struct Term {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Record {
+pub struct ModelRecord {
     pub epoch: u8,
     pub leader: MemberIndex,
-    /// The leader's life.
+    /// Identifies the run of the leader's supervisor, its *life*.
     pub boot: u8,
     pub timeline: u8,
     /// Where `timeline` forked from its parent.
     pub fork: Option<u8>,
-    /// Whom an election must satisfy.
-    pub electorates: Vec<Electorate>,
-    /// The epoch is committed.
+    /// An election needs enough seals in each of these.
+    pub electorates: Vec<ModelElectorate>,
+    /// Whether enough standbys have flushed the first WAL record of this epoch.
     pub committed: bool,
     /// Past terms.
     pub terms: Vec<Term>,
 }
 
-impl Record {
-    /// The electorate in force.
-    pub fn newest(&self) -> Option<Electorate> {
+impl ModelRecord {
+    /// The electorate that applies to new commits.
+    pub fn newest(&self) -> Option<ModelElectorate> {
         self.electorates.last().copied()
     }
 
-    /// Whether it names this member in this life.
+    /// Whether the record names this life of this member as the leader.
     pub fn names_life(&self, who: MemberIndex, boot: u8) -> bool {
         (self.leader, self.boot) == (who, boot)
     }
 
-    pub fn real(&self) -> ha::Record {
+    pub fn to_real(&self) -> ha::Record {
         let mut real = ha::Record::uninitialised("cluster");
         real.phase = Phase::Running;
         real.lease_uid = Some("lease".to_owned());
@@ -148,7 +147,7 @@ impl Record {
             .iter()
             .map(|one| {
                 let members = one.members.iter().filter_map(|id| MemberIndex::of(id.incarnation)).collect();
-                Some(Electorate {
+                Some(ModelElectorate {
                     members,
                     acks: small(one.acks),
                     leader: MemberIndex::of(one.leader.incarnation)?,
@@ -178,8 +177,8 @@ impl Record {
     }
 }
 
-/// Converts a number that fits in a byte in every state of the model. A larger one becomes `u8::MAX`, which the search
-/// reports as an error.
+/// Converts a number that fits in a byte in every state of the model. A larger one becomes `u8::MAX`, which
+/// the search reports as an error.
 pub fn small(number: impl TryInto<u8>) -> u8 {
     number.try_into().unwrap_or(u8::MAX)
 }

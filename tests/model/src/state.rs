@@ -1,154 +1,149 @@
-//! A state of the model.
+//! The state of the modeled cluster, and its canonical form.
 //!
-//! One step is one action of a decision, or one event in PostgreSQL, the network, the API server, a client or a
-//! crash. There is no time: every wait of a decision may be over.
+//! A step from one state to the next is one action of a decision, or one event in PostgreSQL, the network,
+//! the API server or a client, or a crash. There is no time, so any timeout may have expired in any state.
 
 use std::sync::Arc;
 
 use ha::Rule;
 
 use crate::bound::Bound;
-use crate::log::{Entry, Log};
+use crate::log::{ModelWal, ModelWalRecord};
 use crate::member_index::{MemberIndex, MemberSet, PerMember};
-use crate::record::{Electorate, Quorum, Record, Term};
+use crate::record::{ModelElectorate, ModelRecord, Quorum, Term};
 
-/// The recorded leader, in the life that was checked: `primary_conninfo`.
+/// The target of a standby's `primary_conninfo`: one life of the leader that the record named.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Upstream {
+pub struct ModelUpstream {
     pub member: MemberIndex,
-    /// The leader's life.
+    /// Identifies the run of the leader's supervisor, its *life*.
     pub boot: u8,
     /// The leader's epoch.
     pub epoch: u8,
 }
 
-/// A server out of recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Primary {
-    /// The end of this start's first record.
+pub struct ModelPrimary {
+    /// The end of the first WAL record that the server wrote as a primary.
     pub first: u8,
-    /// Names that every process uses, or used until now.
+    /// The `synchronous_standby_names` that all processes use, or used before `next` was set.
     pub names: Quorum,
-    /// Names on their way in: some processes use them already (P13).
+    /// A new `synchronous_standby_names` that only some processes may be using so far (P13).
     pub next: Option<Quorum>,
-    /// The end of the log when the names came in force: the least that an agent can have read since.
+    /// The end of the log when `names` took effect. Any position that the agent reads afterward is at least
+    /// this.
     pub since: u8,
-    /// Clients are admitted.
+    /// Whether the gate is open, so that clients can connect.
     pub open: bool,
 }
 
-/// What Postgres does.
+/// The state of a member's PostgreSQL server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Server {
-    /// It does not run.
+pub enum ModelServer {
     #[default]
     Down,
-    /// In recovery.
+    /// `upstream` is the leader that the standby streams from, or tries to.
     Standby {
-        /// Whom it streams from, or tries to.
-        upstream: Option<Upstream>,
+        upstream: Option<ModelUpstream>,
     },
-    /// A promotion runs: names are set, the end of recovery has not come.
+    /// Recovery has not ended yet. `timeline` and `names` apply once it has.
     Promoting {
-        /// The new timeline.
         timeline: u8,
-        /// The names that are in force after the promotion.
         names: Quorum,
     },
-    /// Out of recovery.
-    Primary(Primary),
+    Primary(ModelPrimary),
 }
 
-/// The stream of a standby, as both its ends see it.
+/// The replication connection of a standby, as both ends see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Stream {
-    /// From this member's present Postgres.
+pub struct ModelStream {
+    /// The member whose running server sends the WAL.
     pub from: MemberIndex,
-    /// What the standby has flushed while it was connected; the last reply says so.
+    /// The position that the standby has flushed and sent in its last reply.
     pub flushed: u8,
-    /// The last reply that arrived.
+    /// The position in the last reply that reached the primary.
     pub replied: u8,
-    /// False when the standby has disconnected and its primary has not noticed. The last reply may still arrive.
+    /// False when the standby has disconnected and its primary has not noticed. The last reply may still
+    /// arrive.
     pub open: bool,
 }
 
-/// A seal report, as it was announced once.
+/// A member's announcement that it has sealed, with the end of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Report {
-    /// The seal.
+pub struct ModelSealReport {
+    /// The member acknowledges no WAL of an epoch below this one.
     pub below: u8,
     /// The timeline of the end of the log.
     pub timeline: u8,
     /// The end of the log.
     pub end: u8,
-    /// The life that gave it.
+    /// The life of the member that made the report.
     pub boot: u8,
     /// The epoch that the member had led and released when it reported.
     pub released: Option<u8>,
 }
 
-/// Proof of a won swap.
+/// Proof that this agent's compare-and-swap of the record succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Token {
     pub epoch: u8,
     pub timeline: u8,
 }
 
-/// One member: its volume, its pod, its agent.
+/// One member with its volume, its PostgreSQL server and its agent. Records are given as indexes into
+/// `ModelState::records`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Member {
-    /// The life of its pod.
+pub struct ModelMember {
+    /// Counts the starts of the pod, and so identifies the member's current *life*.
     pub boot: u8,
-    /// Promise: nothing below this epoch is acknowledged.
+    /// In the promise file: the member acknowledges no WAL of an epoch below this one.
     pub sealed: u8,
-    /// Promise: the last epoch followed or led.
+    /// In the promise file: the last epoch in which the member followed or led.
     pub last_epoch: u8,
-    /// Promise: its timeline.
+    /// In the promise file: the timeline of the last epoch that the member led.
     pub last_timeline: u8,
-    /// Promise: a rewind began and did not end.
-    pub rewinding: bool,
-    /// Promise: the record of that epoch, by number in the world's list.
+    /// In the promise file: the record of `last_epoch`.
     pub last_record: Option<u8>,
-    pub log: Log,
+    pub log: ModelWal,
     /// The control file's timeline.
     pub control: u8,
-    /// Stopped cleanly.
+    /// Whether the server shut down cleanly.
     pub clean: bool,
-    /// In recovery when it ran last.
+    /// Whether the server was in recovery when it last ran.
     pub was_standby: bool,
-    pub server: Server,
-    pub stream: Option<Stream>,
-    /// The record as the agent knows it, by number.
+    pub server: ModelServer,
+    pub stream: Option<ModelStream>,
+    /// The record that the agent last read.
     pub known: Option<u8>,
-    /// A swap of this agent that took effect and was not answered yet, by the number of the record it made.
+    /// The record that this agent has written successfully, while the answer has not arrived.
     pub unanswered: Option<u8>,
-    /// A proof not consumed yet.
+    /// The proof of a successful write, until a promotion or start uses it.
     pub token: Option<Token>,
-    /// Stopped to be rewound to the leader of this epoch.
+    /// Set while the server is stopped in order to be rewound to the leader of this epoch.
     pub to_rewind: Option<u8>,
     /// An outdated report of this member that a peer may still rely on.
-    pub outlived: Option<Report>,
+    pub outlived: Option<ModelSealReport>,
 }
 
-impl Member {
-    pub const fn primary(&self) -> Option<&Primary> {
+impl ModelMember {
+    pub const fn primary(&self) -> Option<&ModelPrimary> {
         match &self.server {
-            Server::Primary(primary) => Some(primary),
+            ModelServer::Primary(primary) => Some(primary),
             _ => None,
         }
     }
 
-    pub const fn primary_mut(&mut self) -> Option<&mut Primary> {
+    pub const fn primary_mut(&mut self) -> Option<&mut ModelPrimary> {
         match &mut self.server {
-            Server::Primary(primary) => Some(primary),
+            ModelServer::Primary(primary) => Some(primary),
             _ => None,
         }
     }
 
-    /// Whom its Postgres is told to stream from, when it recovers.
-    pub const fn upstream(&self) -> Option<Upstream> {
+    /// The leader that the server is configured to stream from, if it is a standby.
+    pub const fn upstream(&self) -> Option<ModelUpstream> {
         match self.server {
-            Server::Standby { upstream } => upstream,
+            ModelServer::Standby { upstream } => upstream,
             _ => None,
         }
     }
@@ -161,39 +156,28 @@ impl Member {
 /// How many crashes, commits and changes have happened. [`Bound`] limits them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Spent {
-    /// Crashes of any kind.
     pub crashes: u8,
-    /// Commits that clients began.
     pub writes: u8,
-    /// Electorate changes that began.
     pub changes: u8,
 }
 
-/// A violated invariant, by its number in the protocol.
+/// A violated invariant, named by its number in `docs/protocol.md`. [`Violation::ALL`] spells each one out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Violation {
-    /// Acknowledged without w flushers of an electorate of the record.
     I1,
-    /// Won without satisfying every electorate of the record that was replaced.
     I4,
-    /// Won below the position of those that were needed.
     I5,
-    /// Two leaders in one epoch, or an epoch that does not grow.
     I6,
-    /// An electorate left the record although those that stay do not hold everything.
     I8,
-    /// A timeline used twice.
     I11,
-    /// A leader without a commit that was acknowledged, or without a row that a client could read.
     S1S8,
-    /// An epoch or a timeline went back.
     S4,
-    /// The model is too small for this world, which is an error of the bound.
+    /// The bound needs longer logs or more timelines than the model can store. This is no error of the
+    /// protocol.
     Capacity,
 }
 
 impl Violation {
-    /// All of them, with the words of the protocol.
     pub const ALL: [(Self, &'static str); 9] = [
         (
             Self::I1,
@@ -213,48 +197,45 @@ impl Violation {
     ];
 }
 
-/// One state of the world.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct State {
-    /// The members; those that the bound leaves out stay as they are by default.
-    pub members: PerMember<Member>,
-    /// The contents of the record in the order of their writes, as far as anybody knows them. The last is the
-    /// present one.
-    pub records: Vec<Arc<Record>>,
-    /// The records that somebody may rely on, because they were acknowledged or readable.
-    pub relied: Log,
-    /// Timelines that were promoted to, a bit each.
+pub struct ModelState {
+    /// Members beyond the bound's number keep their default value.
+    pub members: PerMember<ModelMember>,
+    /// The versions of the record that are still referenced, oldest first. The last one is the current one.
+    pub records: Vec<Arc<ModelRecord>>,
+    /// The WAL records that clients may rely on, because they were acknowledged or readable.
+    pub relied: ModelWal,
+    /// One bit for each timeline that a promotion has used.
     pub timelines: u16,
-    /// What was done so far.
     pub spent: Spent,
     /// An invariant that the last step broke.
     pub broken: Option<Violation>,
 }
 
-impl State {
+impl ModelState {
     /// A healthy cluster in epoch 1: `pg-0` leads with an open gate, the others stream.
     pub fn healthy(bound: &Bound) -> Self {
         let standbys: MemberSet =
             MemberIndex::first(bound.members).filter(|who| *who != MemberIndex::A).collect();
         let acks = bound.acks.min(u8::try_from(standbys.len()).unwrap_or(0));
-        let record = Record {
+        let record = ModelRecord {
             epoch: 1,
             leader: MemberIndex::A,
             boot: 1,
             timeline: 1,
             fork: None,
-            electorates: vec![Electorate { members: standbys, acks, leader: MemberIndex::A }],
+            electorates: vec![ModelElectorate { members: standbys, acks, leader: MemberIndex::A }],
             committed: true,
             terms: vec![Term { timeline: 1, fork: None }],
         };
-        let mut log = Log::default();
-        let _ = log.push(Entry { id: 1, timeline: 1 });
+        let mut log = ModelWal::default();
+        let _ = log.push(ModelWalRecord { id: 1, timeline: 1 });
         let member = |who: MemberIndex| {
             if who.ordinal() as usize >= bound.members {
-                return Member::default();
+                return ModelMember::default();
             }
             let leads = who == MemberIndex::A;
-            Member {
+            ModelMember {
                 boot: 1,
                 last_epoch: 1,
                 last_timeline: 1,
@@ -264,18 +245,20 @@ impl State {
                 was_standby: !leads,
                 server: if leads {
                     let names = Quorum { members: standbys, acks };
-                    Server::Primary(Primary { first: 1, names, next: None, since: 1, open: true })
+                    ModelServer::Primary(ModelPrimary { first: 1, names, next: None, since: 1, open: true })
                 } else {
-                    Server::Standby { upstream: Some(Upstream { member: MemberIndex::A, boot: 1, epoch: 1 }) }
+                    ModelServer::Standby {
+                        upstream: Some(ModelUpstream { member: MemberIndex::A, boot: 1, epoch: 1 }),
+                    }
                 },
-                stream: (!leads).then_some(Stream {
+                stream: (!leads).then_some(ModelStream {
                     from: MemberIndex::A,
                     flushed: 1,
                     replied: 1,
                     open: true,
                 }),
                 known: Some(0),
-                ..Member::default()
+                ..ModelMember::default()
             }
         };
         let mut state = Self {
@@ -286,12 +269,12 @@ impl State {
             spent: Spent::default(),
             broken: None,
         };
-        state.settle(bound);
+        state.canonicalize(bound);
         state
     }
 
     /// The record as the API server has it.
-    pub fn record(&self) -> Option<&Arc<Record>> {
+    pub fn record(&self) -> Option<&Arc<ModelRecord>> {
         self.records.last()
     }
 
@@ -301,19 +284,21 @@ impl State {
     }
 
     /// The record at this index of `records`.
-    pub fn numbered(&self, number: Option<u8>) -> Option<&Arc<Record>> {
+    pub fn record_at(&self, number: Option<u8>) -> Option<&Arc<ModelRecord>> {
         self.records.get(usize::from(number?))
     }
 
-    /// Brings the state into a canonical form, so that two states are equal if no later step can distinguish them.
-    pub fn settle(&mut self, bound: &Bound) {
+    /// Brings the state into a canonical form, so that two states are equal if no later step can distinguish
+    /// them.
+    pub fn canonicalize(&mut self, bound: &Bound) {
         self.forget_outlived(bound);
         self.forget_records();
         self.renumber_log();
     }
 
-    /// Forgets reports that no election of the present epoch or a later one counts. Agents with an older record
-    /// may still use them, but only to seal themselves, which a suspicion allows as well.
+    /// Drops outdated seal reports that cannot count in an election of the current or a later epoch. An agent
+    /// with an older record could still use them, but only to seal itself, which it may also do on mere
+    /// suspicion.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {
@@ -337,7 +322,8 @@ impl State {
         mark(newest);
         for who in MemberIndex::ALL {
             let member = self.members.of_mut(who);
-            // While the agent knows a record, an older one on disk does not matter until the agent restarts.
+            // `last_record` is kept even if `known` is newer, because the agent falls back to it after a
+            // restart.
             mark(member.known);
             mark(member.unanswered);
             mark(member.last_record);
@@ -380,7 +366,7 @@ impl State {
         }
     }
 
-    /// An id that no record has.
+    /// An id that no WAL record has yet.
     pub fn free_id(&self) -> u8 {
         let highest = MemberIndex::ALL.into_iter().flat_map(|who| self.members.of(who).log.entries());
         highest.chain(self.relied.entries()).map(|entry| entry.id).max().unwrap_or(0) + 1

@@ -1,40 +1,41 @@
-//! Checks that are fast even in a debug build: the smallest bound, and mutations that the search finds at once.
+//! Searches that are fast even in a debug build: the smallest bound, and mutations that are detected within a
+//! few steps.
 
-use model::{Bound, Mutation, check};
+use model::{Bound, ModelMutation, check};
 
 #[test]
 fn every_state_of_the_smallest_bound_keeps_every_invariant() {
-    let verdict = check(Bound::named("tiny").expect("listed"), None, false);
-    assert_eq!(verdict.broken, None);
-    assert!(verdict.unreached.is_empty(), "{:?}", verdict.unreached);
-    assert!(verdict.states > 500, "{verdict:?}");
+    let result = check(Bound::named("tiny").expect("listed"), None, false);
+    assert_eq!(result.broken, None);
+    assert!(result.unreached.is_empty(), "{:?}", result.unreached);
+    assert!(result.states > 500, "{result:?}");
 }
 
 #[test]
 fn a_rule_that_is_switched_off_is_found() {
     for (name, rule) in [("single-change", "I1"), ("blind-put", "I4")] {
-        let mutation = Mutation::named(name).expect("listed");
+        let mutation = ModelMutation::named(name).expect("listed");
         let bound = Bound::named(mutation.bound.expect("found")).expect("listed");
-        let verdict = check(mutation.apply(bound), None, false);
-        let (found, steps) = verdict.broken.expect(name);
+        let result = check(mutation.apply(bound), None, false);
+        let (found, steps) = result.broken.expect(name);
         assert!(found.starts_with(rule) && !steps.is_empty(), "{name}: {found}");
     }
 }
 
 /// The results of a search, without its duration.
-fn counted(bound: Bound) -> impl PartialEq + std::fmt::Debug {
-    let verdict = check(bound, None, false);
-    (verdict.states, verdict.steps, verdict.depth, verdict.decisions, verdict.broken, verdict.unreached)
+fn search_counts(bound: Bound) -> impl PartialEq + std::fmt::Debug {
+    let result = check(bound, None, false);
+    (result.states, result.steps, result.depth, result.decisions, result.broken, result.unreached)
 }
 
 #[test]
 fn every_search_within_a_bound_counts_the_same() {
     let tiny = || Bound::named("tiny").expect("listed");
-    assert_eq!(counted(tiny()), counted(tiny()));
+    assert_eq!(search_counts(tiny()), search_counts(tiny()));
     // Also check a search that stops at a violation, because its state count depends on the search order.
-    let mutation = Mutation::named("single-change").expect("listed");
+    let mutation = ModelMutation::named("single-change").expect("listed");
     let mutant = || mutation.apply(Bound::named("two").expect("listed"));
-    assert_eq!(counted(mutant()), counted(mutant()));
+    assert_eq!(search_counts(mutant()), search_counts(mutant()));
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_matriarch-model"))
         .args(["--bound", "tiny"])
         .env_clear()

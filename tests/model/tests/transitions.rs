@@ -1,11 +1,11 @@
-//! The diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
+//! Checks that the diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
 //!
-//! The test collects transitions from the model checker within a small bound, and from some seeds of the simulator,
-//! which has more members, epochs and faults. Together they must match the diagram.
+//! The test collects transitions from the model checker within a small bound, and from some seeds of the
+//! simulator, which has more members, epochs and faults. Together they must match the diagram.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::phase::{Facts, Phase, Runs};
+use model::phase::{MemberPhase, PhaseFacts, ServerActivity};
 use model::{Bound, Transitions, transitions};
 use sim::Kind;
 use sim::mutation::WorldRules;
@@ -14,8 +14,9 @@ use sim::world::World;
 
 const DOCUMENT: &str = include_str!("../../../docs/protocol.md");
 
-/// The edges of the first state diagram. An edge from or to a composite state is one of each state in it.
-fn drawn() -> BTreeSet<(String, String)> {
+/// Parses the edges of the first state diagram. An edge from or to a composite state counts for each state
+/// inside it.
+fn diagram_edges() -> BTreeSet<(String, String)> {
     let diagram = DOCUMENT
         .split("```mermaid\nstateDiagram-v2\n")
         .nth(1)
@@ -50,22 +51,22 @@ fn drawn() -> BTreeSet<(String, String)> {
         .collect()
 }
 
-fn phase(world: &World, m: usize) -> Option<Phase> {
+fn phase(world: &World, m: usize) -> Option<MemberPhase> {
     let member = world.members.get(m)?;
     let pod = member.pod.as_ref();
     let known = pod.and_then(|pod| pod.agent.as_ref()?.known.as_ref()).map(|known| &known.record);
-    // As `decide` does: an older record than one that was seen before says nothing.
+    // Like `decide`, ignore a record that is older than the one in the member's promise.
     let record =
         [member.promise.last_record.as_ref(), known].into_iter().flatten().max_by_key(|one| one.epoch);
-    let runs = match (member.primary(), member.standby()) {
-        (Some(primary), _) => Runs::Primary { open: primary.gate == ha::Gate::Open },
-        (_, Some(standby)) if standby.promoting.is_some() => Runs::Promotes,
-        (_, Some(standby)) => Runs::Recovers { upstream: standby.upstream.is_some() },
-        (None, None) => Runs::No,
+    let server = match (member.primary(), member.standby()) {
+        (Some(primary), _) => ServerActivity::Primary { open: primary.gate == ha::Gate::Open },
+        (_, Some(standby)) if standby.promoting.is_some() => ServerActivity::Promoting,
+        (_, Some(standby)) => ServerActivity::Standby { upstream: standby.upstream.is_some() },
+        (None, None) => ServerActivity::Down,
     };
     let leader = record.and_then(|record| record.leader.as_ref());
-    Some(Phase::of(&Facts {
-        runs,
+    Some(MemberPhase::of(&PhaseFacts {
+        server,
         sealed_below: member.promise.sealed_below.0,
         epoch: record.map_or(0, |record| record.epoch.0),
         recorded: leader.is_some_and(|leader| leader.member() == member.id()),
@@ -74,16 +75,15 @@ fn phase(world: &World, m: usize) -> Option<Phase> {
 }
 
 /// Adds the transitions of the first simulated minute of this seed to `noted`.
-fn simulated(seed: u64, focus: &'static [&'static str], noted: &mut Transitions) {
+fn collect_from_simulator(seed: u64, focus: &'static [&'static str], noted: &mut Transitions) {
     let kind = Kind { focus, ..Kind::default() };
     let mut world = prepared(seed, ha::Rules::default(), WorldRules::default(), kind, false);
-    let mut before: BTreeMap<usize, Phase> = BTreeMap::new();
+    let mut before: BTreeMap<usize, MemberPhase> = BTreeMap::new();
     while world.now < 60_000_000_000 && world.step() {
         for m in 0..world.members.len() {
             let Some(now) = phase(&world, m) else { continue };
-            match before.insert(m, now) {
-                Some(was) if was != now => drop(noted.insert((was, now))),
-                _ => {}
+            if let Some(was) = before.insert(m, now).filter(|was| *was != now) {
+                noted.insert((was, now));
             }
         }
     }
@@ -95,17 +95,17 @@ fn names(seen: &Transitions) -> BTreeSet<(String, String)> {
 
 #[test]
 fn the_diagram_shows_what_the_code_does() {
-    let drawn = drawn();
+    let drawn = diagram_edges();
     let mut seen = transitions(Bound::named("two").expect("listed"));
     for seed in 1..=40 {
-        simulated(seed, &[], &mut seen);
+        collect_from_simulator(seed, &[], &mut seen);
     }
     // A leader is rarely deposed while its gate is closed, so try more seeds that interrupt promotions.
     for seed in 1..=300 {
         if drawn.is_subset(&names(&seen)) {
             break;
         }
-        simulated(seed, &["promotion", "partition"], &mut seen);
+        collect_from_simulator(seed, &["promotion", "partition"], &mut seen);
     }
     let seen = names(&seen);
     let undrawn: Vec<_> = seen.difference(&drawn).collect();

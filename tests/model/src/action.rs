@@ -1,0 +1,99 @@
+//! A compact form of the actions that `ha::decide` returns.
+
+use std::sync::Arc;
+
+use ha::{Action, Purpose, RouteAction, ServerAction};
+
+use crate::record::{ModelRecord, Quorum, small};
+use crate::state::ModelUpstream;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum ModelAction {
+    /// Promise to acknowledge no WAL of an epoch below this one.
+    Seal(u8),
+    /// Write this record by compare-and-swap.
+    Swap(Arc<ModelRecord>, SwapKind),
+    Promote {
+        epoch: u8,
+        timeline: u8,
+        names: Quorum,
+    },
+    StartPrimary {
+        epoch: u8,
+        names: Quorum,
+    },
+    StartStandby,
+    /// Stream from this leader.
+    Follow(ModelUpstream),
+    /// A `fast` stop is a clean shutdown.
+    Stop {
+        fast: bool,
+    },
+    Rewind(ModelUpstream),
+    Reclone(ModelUpstream),
+    /// Change `synchronous_standby_names`.
+    SetNames(Quorum),
+    /// Admit clients.
+    OpenGate,
+}
+
+/// The values of [`Purpose`] that the model distinguishes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum SwapKind {
+    Win,
+    LeadOn,
+    CommitEpoch,
+    Widen,
+    Narrow,
+    Other,
+}
+
+impl ModelAction {
+    /// Converts a real action. Returns `None` if it has no effect in the model.
+    pub fn of(action: &Action) -> Option<Self> {
+        Some(match action {
+            Action::Swap(swap) => {
+                let why = match swap.purpose {
+                    Purpose::Win => SwapKind::Win,
+                    Purpose::LeadOn => SwapKind::LeadOn,
+                    Purpose::CommitEpoch => SwapKind::CommitEpoch,
+                    Purpose::Widen => SwapKind::Widen,
+                    Purpose::Narrow => SwapKind::Narrow,
+                    Purpose::Bootstrap | Purpose::Force | Purpose::Handover | Purpose::Renew => {
+                        SwapKind::Other
+                    }
+                };
+                Self::Swap(ModelRecord::of(&swap.record)?, why)
+            }
+            Action::Server(action) => Self::of_server_action(action)?,
+            Action::Route(RouteAction::Publish { .. } | RouteAction::Retract) => return None,
+        })
+    }
+
+    fn of_server_action(action: &ServerAction) -> Option<Self> {
+        Some(match action {
+            ServerAction::Seal { below } => Self::Seal(small(below.0)),
+            ServerAction::Promote { fence, timeline, names } => Self::Promote {
+                epoch: small(fence.epoch().0),
+                timeline: small(timeline.0),
+                names: Quorum::of(names),
+            },
+            ServerAction::StartPrimary { fence, names } => {
+                Self::StartPrimary { epoch: small(fence.epoch().0), names: Quorum::of(names) }
+            }
+            ServerAction::StartStandby => Self::StartStandby,
+            ServerAction::Follow { upstream } => Self::Follow(ModelUpstream::of(upstream)?),
+            ServerAction::Stop { mode } => Self::Stop { fast: *mode == ha::StopMode::Fast },
+            ServerAction::Rewind { from } => Self::Rewind(ModelUpstream::of(from)?),
+            ServerAction::Reclone { from, .. } => Self::Reclone(ModelUpstream::of(from)?),
+            ServerAction::SetNames { names } => Self::SetNames(Quorum::of(names)),
+            ServerAction::OpenGate => Self::OpenGate,
+            // All members of the model start with a full copy of the data, and there are no slots or roles.
+            ServerAction::Initialise
+            | ServerAction::WipeUnrecorded
+            | ServerAction::Clone { .. }
+            | ServerAction::Prepare { .. }
+            | ServerAction::Provision => return None,
+        })
+    }
+}
