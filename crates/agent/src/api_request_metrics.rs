@@ -1,5 +1,6 @@
-//! Counts the agent's requests to the API server, and notes whether this pod's identity is refused (K11: "my pod
-//! object may be gone"). For tests, each write is also a step after which the agent can be killed.
+//! Counts the agent's requests to the API server, and notes when the API server refuses this pod's token,
+//! which may mean that the pod was deleted (K11). Each successful write is also reported as a step, after
+//! which the crash tests can kill the agent.
 //!
 //! [`kubernetes::client`] renews refused credentials.
 
@@ -60,13 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn k11_requests_are_counted_and_a_refused_identity_is_told() {
-        let status = StatusHandle::new();
-        let asked = |verb, resource, code| status.request_ended(ApiRequest { verb, resource, status: code });
-        asked("get", "leases", Some(200));
-        asked("get", "leases", Some(401));
-        asked("update", "leases", Some(409));
-        asked("patch", "pods", None);
+    fn k11_requests_are_counted_and_a_refused_token_is_shown() {
+        let status = StatusHandle::default();
+        let record_request =
+            |verb, resource, code| status.request_ended(ApiRequest { verb, resource, status: code });
+        record_request("get", "leases", Some(200));
+        record_request("get", "leases", Some(401));
+        record_request("update", "leases", Some(409));
+        record_request("patch", "pods", None);
         let text = status.metrics().text().unwrap();
         for (verb, kind, outcome) in [
             ("Get", "Lease", "Ok"),

@@ -1,7 +1,8 @@
 //! PostgreSQL's `archive_command`: asks the agent beside it to archive one file, and waits for the answer.
 //!
-//! Only the agent knows the leader and what is archived. The command waits through an outage of the store, because
-//! failing would fill the log. To stop PostgreSQL, the agent ends this program first (`postgres::archiver`).
+//! Only the agent knows who the leader is and which files are archived. The command waits through an outage
+//! of the backup store, because each failure would add lines to PostgreSQL's log. The agent ends this program
+//! before it stops PostgreSQL (`postgres::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -11,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 
-/// What the agent answers when PostgreSQL may remove the file.
+/// The agent's answer when PostgreSQL may remove the file.
 pub(crate) const DONE: &str = "done";
-/// Number of connection attempts and the pause between them. The agent may be restarting.
-const TRIES: u32 = 60;
-const PAUSE: Duration = Duration::from_millis(500);
+/// The command tries to connect for about 30 s, because the agent may be restarting.
+const CONNECT_ATTEMPTS: u32 = 60;
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Flags of `matriarch-agent archive`.
 #[derive(Debug, Clone, Args)]
@@ -43,11 +44,11 @@ pub fn archive(command: &ArchiveCommand) -> anyhow::Result<()> {
 }
 
 fn connect(command: &ArchiveCommand) -> anyhow::Result<UnixStream> {
-    for _ in 1..TRIES {
+    for _ in 1..CONNECT_ATTEMPTS {
         if let Ok(agent) = UnixStream::connect(&command.socket) {
             return Ok(agent);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(CONNECT_RETRY_INTERVAL);
     }
     UnixStream::connect(&command.socket)
         .with_context(|| format!("no agent listens on {}", command.socket.display()))

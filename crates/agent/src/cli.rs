@@ -1,4 +1,4 @@
-//! The modes of the binary.
+//! The subcommands of `matriarch-agent`.
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -10,47 +10,43 @@ use crate::{archive_command, install, record_export, run, supervisor};
 /// The agent in every PostgreSQL pod: takes part in the election and controls PostgreSQL.
 #[derive(Debug, Parser)]
 #[command(name = "matriarch-agent", version)]
-pub struct Cli {
-    /// In which mode to run.
+pub struct AgentCli {
+    /// The subcommand to run.
     #[command(subcommand)]
-    pub mode: Mode,
+    pub mode: AgentMode,
 }
 
-/// A mode.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Mode {
+pub enum AgentMode {
     /// Copies the agent into the pod (init container).
     Install(install::Install),
     /// PID 1 of the database's container: runs the agent and PostgreSQL.
     Supervise(SupervisorConfig),
-    /// The agent itself; started by the supervisor.
+    /// Runs the agent itself. Only the supervisor starts this command.
     Run(Box<Config>),
     /// PostgreSQL's `archive_command`.
     #[command(hide = true)]
     Archive(archive_command::ArchiveCommand),
-    /// Prints the record as this member last saw it, as a Lease that can replace the cluster's deleted one.
+    /// Prints the record as this member last saw it, as a Lease that can replace the cluster's deleted Lease.
     Record(Box<Config>),
 }
 
-impl Cli {
-    /// Runs the mode to its end.
-    ///
-    /// # Errors
-    /// The error that ended the mode.
+impl AgentCli {
     pub fn run(self) -> anyhow::Result<()> {
         match self.mode {
-            Mode::Install(install) => {
+            AgentMode::Install(install) => {
                 telemetry::init()?;
                 install::install(&install)
             }
-            // PID 1 writes its own log, which never waits for its reader.
-            Mode::Supervise(config) => supervisor::run(config).context("cannot supervise"),
-            Mode::Run(config) => {
+            // The supervisor does not use `telemetry`, because writing its log must never block.
+            AgentMode::Supervise(config) => supervisor::run(config).context("cannot supervise"),
+            AgentMode::Run(config) => {
                 telemetry::init()?;
                 run::run(*config, Origin::InCluster)
             }
-            Mode::Archive(command) => archive_command::archive(&command),
-            Mode::Record(config) => record_export::print_lease(&config),
+            AgentMode::Archive(command) => archive_command::archive(&command),
+            AgentMode::Record(config) => record_export::print_lease(&config),
         }
     }
 }

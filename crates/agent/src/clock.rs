@@ -1,6 +1,7 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Its instants are never compared between machines; every deadline counts from *before* a request was sent.
+//! Instants of different machines are never compared. Every deadline counts from *before* the request was
+//! sent.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ pub fn now() -> Instant {
     Instant(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
 }
 
-/// How long from now until `then`; zero when it has passed.
+/// The time left until `then`, or zero if `then` has passed.
 pub fn until(then: Instant) -> Duration {
     then.since(now())
 }
@@ -24,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_moves_forward() {
+    fn the_clock_moves_forward() {
         let before = now();
         assert!(before.0 > 0 && now() >= before);
         assert_eq!(until(before), Duration::ZERO);

@@ -1,6 +1,6 @@
 //! The command line of the agent: its identity from the downward API, and paths.
 //!
-//! The cluster's user decides none of this. Those settings arrive in a ConfigMap.
+//! Settings that the cluster's user chooses are not here. They arrive in a ConfigMap.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,50 +13,50 @@ use ha::MemberName;
 /// Flags and environment of `matriarch-agent run`.
 #[derive(Debug, Clone, Args)]
 pub struct Config {
-    /// This pod.
+    /// The name of this pod.
     #[arg(long, env = "POD_NAME")]
     pub pod_name: String,
-    /// Its namespace.
+    /// The namespace of this pod.
     #[arg(long, env = "POD_NAMESPACE")]
     pub namespace: String,
-    /// Its UID: the identity behind the name.
+    /// The UID of this pod, which distinguishes it from earlier pods of the same name.
     #[arg(long, env = "POD_UID")]
     pub pod_uid: String,
-    /// Its address.
+    /// The IP address of this pod.
     #[arg(long, env = "POD_IP")]
     pub pod_ip: IpAddr,
-    /// Its addresses of both IP families, in a dual-stack cluster.
+    /// The addresses of this pod in both IP families, in a dual-stack cluster.
     #[arg(long, env = "POD_IPS", value_delimiter = ',')]
     pub pod_ips: Vec<IpAddr>,
-    /// Its node.
+    /// The node on which this pod runs.
     #[arg(long, env = "NODE_NAME")]
     pub node_name: String,
-    /// The PostgresCluster.
+    /// The name of the PostgresCluster.
     #[arg(long, env = "CLUSTER_NAME")]
     pub cluster: String,
-    /// UID of the PostgresCluster.
+    /// The UID of the PostgresCluster.
     #[arg(long, env = "CLUSTER_UID", default_value = "")]
     pub cluster_uid: String,
-    /// Places.
+    /// The directories of this pod.
     #[command(flatten)]
     pub places: Places,
-    /// The address on which the agent serves people and the kubelet.
+    /// The address on which the agent serves `/readyz`, `/status` and `/metrics`.
     #[arg(long, env = "MATRIARCH_HTTP_LISTEN", default_value_t = any_address(ports::HTTP))]
     pub http_listen: SocketAddr,
-    /// The address on which other agents are heard.
+    /// The address on which the agent listens for the other agents.
     #[arg(long, env = "MATRIARCH_PEER_LISTEN", default_value_t = any_address(ports::PEER))]
     pub peer_listen: SocketAddr,
-    /// Where the `postgres` binary and its tools are; found on PATH and in the usual places when not given.
+    /// The directory with `postgres` and its tools. By default, PATH and the usual directories are searched.
     #[arg(long, env = "MATRIARCH_PG_BIN")]
     pub pg_bin: Option<PathBuf>,
-    /// The addresses on which PostgreSQL listens: all of the pod's. Several members on one machine need one each.
+    /// The addresses on which PostgreSQL listens. Members that share a machine need one address each.
     #[arg(long, env = "MATRIARCH_PG_LISTEN", default_value = "*", hide = true)]
     pub pg_listen: String,
-    /// Where pgBackRest is. A pod without it archives nothing.
+    /// The directory with pgBackRest. A pod without pgBackRest archives nothing.
     #[arg(long, env = "MATRIARCH_PGBACKREST", default_value = paths::PGBACKREST, hide = true)]
     pub pgbackrest: PathBuf,
-    /// Writes every decision with what it was made on to this file, from the agent's start on, until it has grown to
-    /// 256 MiB: for `cargo xtask sim --replay`.
+    /// Writes every decision and its inputs to this file, for `cargo xtask sim --replay`. Logging begins when
+    /// the agent starts and ends when the file reaches 256 MiB.
     #[arg(long, env = "MATRIARCH_DECISION_LOG")]
     pub decision_log: Option<PathBuf>,
 }
@@ -67,7 +67,7 @@ pub struct Places {
     /// The data volume.
     #[arg(long, env = "MATRIARCH_VOLUME", default_value = paths::VOLUME)]
     pub volume: PathBuf,
-    /// PGDATA. Not taken from the variable of that name, which stock images set to a place of theirs.
+    /// PostgreSQL's data directory. The variable PGDATA is ignored, because stock images set their own value.
     #[arg(long, env = "MATRIARCH_PGDATA", default_value = paths::PGDATA)]
     pub pgdata: PathBuf,
     /// The memory volume for certificates and keys.
@@ -79,7 +79,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// The directory on the volume, beside PGDATA, for the lock, the promise and kept settings.
+    /// The directory beside PGDATA that holds the lock, the promise and the saved settings.
     pub fn state(&self) -> PathBuf {
         self.volume.join("matriarch")
     }
@@ -91,7 +91,6 @@ impl Places {
 }
 
 impl Config {
-    /// This member's name.
     pub fn member(&self) -> MemberName {
         MemberName(self.pod_name.clone())
     }
@@ -105,10 +104,10 @@ impl Config {
 /// Flags and environment of `matriarch-agent supervise`.
 #[derive(Debug, Clone, Args)]
 pub struct SupervisorConfig {
-    /// Places.
+    /// The directories of this pod.
     #[command(flatten)]
     pub places: Places,
-    /// The address of PID 1's own listener.
+    /// The address on which the supervisor answers the liveness probe.
     #[arg(long, env = "MATRIARCH_LIVE_LISTEN", default_value_t = any_address(ports::LIVE))]
     pub live_listen: SocketAddr,
     /// The pod's terminationGracePeriodSeconds.
@@ -123,9 +122,10 @@ pub struct SupervisorConfig {
 }
 
 impl SupervisorConfig {
-    /// From SIGTERM to the fast stop when the agent has not finished, and from there to SIGKILL: together always
-    /// below the grace period, after which the kubelet would kill the supervisor itself.
-    pub fn termination_bounds(&self) -> (Duration, Duration) {
+    /// Returns two delays: from SIGTERM to the fast stop, if the agent has not finished by then, and from the
+    /// fast stop to SIGKILL. Their sum stays below the grace period, after which the kubelet would kill the
+    /// supervisor itself.
+    pub fn termination_delays(&self) -> (Duration, Duration) {
         let grace = Duration::from_secs(self.grace_seconds);
         let margin = (grace / 2).min(Duration::from_secs(30));
         (grace.saturating_sub(margin), margin / 2)
@@ -142,17 +142,17 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Cli {
+    struct SupervisorCli {
         #[command(flatten)]
         supervisor: SupervisorConfig,
     }
 
     #[test]
-    fn the_last_kill_comes_before_the_kubelets() {
+    fn the_supervisor_kills_before_the_grace_period_ends() {
         for grace in [0, 1, 10, 30, 60, 1800] {
             let text = grace.to_string();
-            let cli = Cli::parse_from(["x", "--grace-seconds", &text]);
-            let (fast, kill) = cli.supervisor.termination_bounds();
+            let cli = SupervisorCli::parse_from(["x", "--grace-seconds", &text]);
+            let (fast, kill) = cli.supervisor.termination_delays();
             assert!(fast + kill <= Duration::from_secs(grace), "{grace}");
             assert!(grace == 0 || fast + kill < Duration::from_secs(grace), "{grace}");
         }

@@ -1,7 +1,7 @@
-//! The init container's work: copies the agent into the pod, and writes a passwd file that names the pod's user
-//! (P26).
+//! The init container: copies the agent into the pod and writes a passwd file for the pod's user.
 //!
-//! The image it runs in has no shell and no `cp`. Whatever UID the pod got, initdb and libpq need an entry for it.
+//! The container's image has no shell and no `cp`. initdb and libpq need a passwd entry for whichever UID the
+//! pod got (P26).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ pub struct Install {
     /// The directory for the binary.
     #[arg(long, default_value = api::names::paths::BIN)]
     pub to: PathBuf,
-    /// The passwd file to write; a `group` file goes beside it.
+    /// The passwd file to write. A `group` file is written beside it.
     #[arg(long, default_value = api::names::paths::PASSWD)]
     pub passwd: PathBuf,
     /// The directory for pgBackRest, which the cluster's backups need.
@@ -29,10 +29,10 @@ pub struct Install {
     pub nsswitch: Option<PathBuf>,
 }
 
-/// Uses only files and DNS. Any other source would load an NSS module from the image.
+/// Allows only files and DNS, because any other source would load an NSS module from PostgreSQL's image.
 const NSSWITCH: &str = "passwd: files\ngroup: files\nhosts: files dns\n";
 
-/// Copies this executable and writes both files, each atomically.
+/// Copies this executable and writes the other files, each atomically.
 ///
 /// # Errors
 /// A file could not be copied or written. Running the command again is safe.
@@ -40,18 +40,16 @@ pub fn install(install: &Install) -> anyhow::Result<()> {
     let to = install.to.join("matriarch-agent");
     let copy = || {
         let mut from = File::open("/proc/self/exe")?;
-        replace(&to, 0o755, |file| io::copy(&mut from, file).map(drop))
+        write_atomically(&to, 0o755, |file| io::copy(&mut from, file).map(drop))
     };
     copy().with_context(|| format!("cannot copy the agent to {}", to.display()))?;
 
     let (uid, gid) = (getuid().as_raw(), getgid().as_raw());
     let group = install.passwd.with_file_name("group");
-    for (path, text) in [(&install.passwd, passwd(uid, gid)), (&group, groups(gid))] {
-        replace(path, 0o644, |file| file.write_all(text.as_bytes()))
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    if let Some(path) = &install.nsswitch {
-        replace(path, 0o644, |file| file.write_all(NSSWITCH.as_bytes()))
+    let mut files = vec![(&install.passwd, passwd(uid, gid)), (&group, groups(gid))];
+    files.extend(install.nsswitch.iter().map(|path| (path, NSSWITCH.to_owned())));
+    for (path, text) in files {
+        write_atomically(path, 0o644, |file| file.write_all(text.as_bytes()))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if let Some(directory) = &install.pgbackrest {
@@ -68,12 +66,12 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         let mut file = File::open(entry.path())?;
         let mode = file.metadata()?.permissions().mode() & 0o777;
-        replace(&to.join(entry.file_name()), mode, |copy| io::copy(&mut file, copy).map(drop))?;
+        write_atomically(&to.join(entry.file_name()), mode, |copy| io::copy(&mut file, copy).map(drop))?;
     }
     Ok(())
 }
 
-/// The first entry for a UID wins, so ours comes first. The name `root` still resolves.
+/// The first entry for a UID wins, so `postgres` comes first. The name `root` still resolves.
 fn passwd(uid: u32, gid: u32) -> String {
     let mut text = format!("postgres:x:{uid}:{gid}:PostgreSQL:/tmp:/sbin/nologin\n");
     if uid != 0 {
@@ -90,7 +88,11 @@ fn groups(gid: u32) -> String {
     text
 }
 
-fn replace(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+fn write_atomically(
+    path: &Path,
+    mode: u32,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let directory = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_stay_programs_when_they_are_copied() {
+    fn copied_programs_stay_executable() {
         let directory = tempfile::tempdir().unwrap();
         let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         fs::create_dir(&from).unwrap();

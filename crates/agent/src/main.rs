@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 fn main() -> ExitCode {
-    match agent::cli::Cli::parse().run() {
+    match agent::cli::AgentCli::parse().run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Write directly to standard error, because logging may not be set up.

@@ -1,10 +1,12 @@
-//! The channel between agents: every member announces its whole state to every other one, over mutual TLS (§4 step 1,
-//! K10).
+//! The channel between agents: every member announces its whole state to every peer, over mutual TLS
+//! (§4 step 1, K10).
 //!
-//! A client that proves membership may instead ask one question, which is answered once ([`wire::Question`]). Nothing
-//! of the protocol is decided here. Must never accept an announcement from somebody who does not prove membership of
-//! the cluster (`tests/peers.rs`), never report an older announcement after a newer one of the same boot, and never
-//! let a slow or dead peer delay another: each has a connection and a task of its own, and every wait has a bound.
+//! A client that proves membership may instead ask one question ([`wire::Question`]). The channel makes no
+//! protocol decisions, but gives three guarantees, which `tests/peers.rs` checks:
+//! - It accepts announcements only from clients that prove membership of the cluster.
+//! - It never reports an older announcement after a newer one from the same supervisor process (boot).
+//! - A slow or dead peer never delays another. Each has its own connection and task, and every wait has a
+//!   timeout.
 
 mod incoming;
 mod lost_record_answer;
@@ -28,27 +30,25 @@ pub use notes::Notes;
 use table::PeerTable;
 pub use trust::TrustError;
 
-/// Who this member is on the channel, and where others are found.
+/// This member's identity on the channel, and the ports of its peers.
 #[derive(Debug, Clone)]
 pub struct ChannelOptions {
-    /// The address to listen on.
     pub listen: SocketAddr,
-    /// This member. Announcements in its name are never accepted from outside.
+    /// This member. Incoming announcements that use its name are ignored.
     pub member: MemberName,
-    /// Its supervisor's boot.
+    /// The random number that identifies this member's supervisor process.
     pub boot: Boot,
-    /// The cluster, for the names in certificates.
+    /// The cluster's name. Together with the namespace, it gives the host names in certificates.
     pub cluster: String,
-    /// Its namespace.
     pub namespace: String,
-    /// The port on which the others listen.
+    /// The port on which the peers listen.
     pub port: u16,
-    /// PID 1's port. A member counts as dead only if this port refuses connections, too: a crashed agent alone is
-    /// started again at once by its supervisor.
+    /// The port of the peers' supervisors. A peer counts as dead only if this port refuses connections, too,
+    /// because a supervisor restarts a crashed agent immediately.
     pub live_port: Option<u16>,
 }
 
-/// The channel. Cheap to clone; ends with the runtime.
+/// A handle to the channel. It is cheap to clone, and the channel's tasks run until the runtime ends.
 #[derive(Debug, Clone)]
 pub struct Channel {
     shared: Arc<Shared>,
@@ -57,55 +57,44 @@ pub struct Channel {
 #[derive(Debug)]
 struct Shared {
     options: ChannelOptions,
-    local: SocketAddr,
     table: Mutex<PeerTable>,
-    /// The announcement that is sent next; `sent_at` and `echoes` are filled in when it is sent.
-    said: watch::Sender<Option<Arc<Announcement>>>,
-    /// The notes that are sent with it.
+    /// The next announcement to send. `sent_at` and `echoes` are filled in when it is sent.
+    own_announcement: watch::Sender<Option<Arc<Announcement>>>,
+    /// The notes that are sent with each announcement.
     notes: Mutex<Notes>,
-    kept: LostRecordAnswer,
+    lost_record: LostRecordAnswer,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
-    dialled: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
+    outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
     changed: Notify,
 }
 
 impl Channel {
-    /// Listens. Nothing is sent or received before [`Self::set_tls`].
-    ///
-    /// # Errors
-    /// The address is taken.
+    /// Starts to listen. Nothing is sent or received before [`Self::set_tls`] is called.
     pub fn bind(options: ChannelOptions) -> io::Result<Self> {
         let listener = listener::bind(options.listen)?;
-        let local = listener.local_addr()?;
         let shared = Arc::new(Shared {
             table: Mutex::new(PeerTable::new(options.member.clone(), options.boot)),
             options,
-            local,
-            said: watch::Sender::new(None),
+            own_announcement: watch::Sender::new(None),
             notes: Mutex::default(),
-            kept: LostRecordAnswer::default(),
+            lost_record: LostRecordAnswer::default(),
             trust: watch::Sender::new(None),
-            dialled: Mutex::default(),
+            outgoing_tasks: Mutex::default(),
             changed: Notify::new(),
         });
         tokio::spawn(incoming::accept_connections(listener, Arc::clone(&shared)));
         Ok(Self { shared })
     }
 
-    /// Where it listens.
-    pub fn local_addr(&self) -> SocketAddr {
-        self.shared.local
-    }
-
-    /// Takes the cluster's bundle and this member's peer certificate and key, all PEM. New connections use them at
-    /// once; standing ones stay until the bundle changes, then they are made anew.
+    /// Sets the cluster's CA bundle and this member's peer certificate and key, all PEM. New connections use
+    /// them immediately. Open connections are reopened only if the bundle has changed.
     ///
     /// # Errors
-    /// They cannot be read or do not belong together; the previous ones stay in use.
+    /// The files cannot be parsed or do not belong together. The previous ones stay in use.
     pub fn set_tls(&self, bundle: &str, certificate: &str, key: &str) -> Result<(), TrustError> {
         let trust = trust::Trust::new(bundle, certificate, key)?;
         self.shared.trust.send_if_modified(|current| {
-            if current.as_ref().is_some_and(|current| current.same(&trust)) {
+            if current.as_ref().is_some_and(|current| current.is_same_as(&trust)) {
                 return false;
             }
             *current = Some(Arc::new(trust));
@@ -114,12 +103,12 @@ impl Channel {
         Ok(())
     }
 
-    /// Sets whom to talk to; this member itself is left out. Connections to members that are gone or have moved are
-    /// closed.
+    /// Sets the members to send announcements to, ignoring this member itself. Closes the connections to
+    /// members that are gone or have a new address.
     pub fn set_peers(&self, mut peers: BTreeMap<MemberName, IpAddr>) {
         peers.remove(&self.shared.options.member);
-        let mut dialled = self.shared.dialled.lock().unwrap_or_else(PoisonError::into_inner);
-        dialled.retain(|name, (address, task)| {
+        let mut outgoing_tasks = self.shared.outgoing_tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        outgoing_tasks.retain(|name, (address, task)| {
             let kept = peers.get(name) == Some(address);
             if !kept {
                 task.abort();
@@ -127,32 +116,34 @@ impl Channel {
             kept
         });
         for (name, address) in &peers {
-            if !dialled.contains_key(name) {
-                let task = tokio::spawn(outgoing::talk_to(name.clone(), *address, Arc::clone(&self.shared)));
-                dialled.insert(name.clone(), (*address, task.abort_handle()));
+            if !outgoing_tasks.contains_key(name) {
+                let task =
+                    tokio::spawn(outgoing::announce_to(name.clone(), *address, Arc::clone(&self.shared)));
+                outgoing_tasks.insert(name.clone(), (*address, task.abort_handle()));
             }
         }
         self.shared.table().forget_former_peers(&peers, crate::clock::now());
     }
 
-    /// Sets the announcement. It is sent every [`ha::announcement::HEARTBEAT`], and at once if it has changed (more
-    /// than a position). The channel fills in `sent_at` and `echoes`.
+    /// Sets the announcement. It is sent every [`ha::announcement::HEARTBEAT`], and immediately if anything
+    /// other than the flush position has changed. The channel fills in `sent_at` and `echoes`.
     pub fn announce(&self, announcement: Announcement) {
-        let announcement = table::without_sending(announcement);
-        self.shared.said.send_if_modified(|said| {
-            let news = said.as_deref().is_none_or(|before| table::differs(before, &announcement));
-            *said = Some(Arc::new(announcement));
-            news
+        let announcement = table::without_send_fields(announcement);
+        self.shared.own_announcement.send_if_modified(|current| {
+            let changed = current.as_deref().is_none_or(|before| table::differs(before, &announcement));
+            *current = Some(Arc::new(announcement));
+            changed
         });
     }
 
-    /// Sets what this member answers about a lost record, as of the driver's turn that began at `at`. It is answered
-    /// until the next turn, and for 2 s at most; none: nothing can be said.
+    /// Sets this member's answer to the operator's question about a lost record. `at` is the start of the
+    /// driver's loop iteration that computed the answer. The answer is valid until the next call, and for at
+    /// most 2 s. `None` means that the member cannot confirm that the record is lost.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
-        self.shared.kept.set(kept, at);
+        self.shared.lost_record.set(kept, at);
     }
 
-    /// Sets what people should know of this member. It is sent with the next heartbeat.
+    /// Sets the notes for users about this member. They are sent with the next announcement.
     pub fn note(&self, notes: Notes) {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }
@@ -167,8 +158,9 @@ impl Channel {
         self.shared.table().heard()
     }
 
-    /// Resolves when a member announces something new, a new member is heard or one refuses connections; not for mere
-    /// repetition. A change between two calls is not lost. For one waiter.
+    /// Resolves when a peer's announcement changes, a new peer is heard, or a peer refuses connections. A
+    /// repeated announcement does not count. A change between two calls is not lost. Only one task may wait
+    /// at a time.
     pub async fn changed(&self) {
         self.shared.changed.notified().await;
     }

@@ -1,7 +1,8 @@
 //! PostgreSQL's processes, as the agent controls them through its supervisor (PID 1).
 //!
-//! Must never report that no process is left before the supervisor said so, and never send the heartbeat for a driver
-//! that hangs ([`LoopProgress`]). The test is `tests/supervisor.rs`.
+//! This module reports that no process is left only after the supervisor has confirmed it. It sends
+//! heartbeats only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor` tests
+//! both.
 
 mod loop_progress;
 mod state;
@@ -17,75 +18,64 @@ use tokio::sync::watch;
 
 pub use crate::control::{Exit, PostmasterSignal, StartCommand};
 use crate::control::{ToAgent, ToSupervisor};
-pub use loop_progress::{LoopProgress, STALL};
+pub use loop_progress::LoopProgress;
 pub use state::PostmasterState;
 pub use supervisor_link::LinkError;
 
 /// How long the supervisor may take to start a process.
-const START_BOUND: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Postgres could not be started or stopped.
+/// PostgreSQL could not be started or stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PostmasterError {
     /// For example, a PostgreSQL process is left, another pod holds the lock, or the binary is missing.
     #[error("the supervisor does not start PostgreSQL: {why}")]
     Refused { why: String },
-    /// The supervisor did not answer in time.
-    #[error("the supervisor does not answer within {bound:?}")]
-    Silent {
-        /// The bound.
-        bound: Duration,
-    },
+    #[error("the supervisor does not answer within {timeout:?}")]
+    Silent { timeout: Duration },
     /// The control channel is closed: PID 1 is gone, and this process is about to end, too.
     #[error("the supervisor is gone")]
     SupervisorGone,
 }
 
-/// How a stop has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopOutcome {
-    /// There was nothing to stop.
     NotRunning,
-    /// The postmaster ended by itself; status 0 is a clean shutdown.
+    /// The postmaster exited by itself. Status 0 is a clean shutdown.
     Ended(Exit),
-    /// It took too long: every process was killed.
+    /// The shutdown took too long, so every process was killed.
     Killed,
 }
 
-/// Postgres under this pod's supervisor. Cheap to clone.
+/// A handle to PostgreSQL under this pod's supervisor. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Postmaster {
-    inner: Arc<Inner>,
+    inner: Arc<PostmasterLink>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct PostmasterLink {
     boot: Boot,
     to_supervisor: supervisor_link::SupervisorSender,
     state: watch::Receiver<PostmasterState>,
     start_errors: watch::Receiver<String>,
-    refused: watch::Receiver<(u64, String)>,
+    refused: watch::Receiver<String>,
     terminating: watch::Receiver<bool>,
     lock: watch::Receiver<bool>,
     progress: LoopProgress,
+    /// The nonce of the last `Kill` that the supervisor answered.
     killed: watch::Receiver<u64>,
+    /// The nonce of the last `Kill` that was sent.
     kills: AtomicU64,
     starting: tokio::sync::Mutex<()>,
     lease_from: Option<Instant>,
 }
 
 impl Postmaster {
-    /// Takes the control channel from standard input, waits for the supervisor's first message (at most 5 s) and
-    /// starts the heartbeat, which is sent as long as `progress` is touched.
+    /// Takes the control channel from standard input and waits at most 5 s for the supervisor's first
+    /// message. Then sends heartbeats for as long as `progress` is touched.
     pub async fn connect(progress: LoopProgress) -> Result<Self, LinkError> {
-        Self::connect_over(supervisor_link::from_standard_input()?, progress).await
-    }
-
-    /// As [`Self::connect`], over this end of a `SOCK_SEQPACKET` pair.
-    pub async fn connect_over(
-        socket: std::os::fd::OwnedFd,
-        progress: LoopProgress,
-    ) -> Result<Self, LinkError> {
+        let socket = supervisor_link::from_standard_input()?;
         let (mut link, hello) = supervisor_link::SupervisorLink::open(socket).await?;
         let ToAgent::Hello { boot, holds_lock, postmaster, ending, terminating, lease_from } = hello else {
             return Err(LinkError::NoHello);
@@ -95,46 +85,36 @@ impl Postmaster {
             None if ending => PostmasterState::Ending { last: None },
             None => PostmasterState::Gone { last: None },
         };
-        let to_supervisor = link.sender();
-        let (tell_state, state) = watch::channel(state);
-        let (tell_start_errors, start_errors) = watch::channel(String::new());
-        let (tell_refused, refused) = watch::channel((0, String::new()));
-        let (tell_terminating, terminating) = watch::channel(terminating);
-        let (tell_lock, lock) = watch::channel(holds_lock);
-        let (tell_killed, killed) = watch::channel(0);
         let senders = supervisor_link::StateSenders {
-            state: tell_state,
-            start_errors: tell_start_errors,
-            refused: tell_refused,
-            terminating: tell_terminating,
-            lock: tell_lock,
-            killed: tell_killed,
+            state: watch::Sender::new(state),
+            start_errors: watch::Sender::default(),
+            refused: watch::Sender::default(),
+            terminating: watch::Sender::new(terminating),
+            lock: watch::Sender::new(holds_lock),
+            killed: watch::Sender::new(0),
         };
-        let beat = progress.clone();
-        tokio::spawn(async move { link.serve(senders, beat).await });
-        let starting = tokio::sync::Mutex::new(());
-        let kills = AtomicU64::new(0);
-        let inner = Inner {
+        let inner = PostmasterLink {
             boot,
-            to_supervisor,
-            state,
-            start_errors,
-            refused,
-            terminating,
-            lock,
-            progress,
-            killed,
-            kills,
-            starting,
+            to_supervisor: link.sender(),
+            state: senders.state.subscribe(),
+            start_errors: senders.start_errors.subscribe(),
+            refused: senders.refused.subscribe(),
+            terminating: senders.terminating.subscribe(),
+            lock: senders.lock.subscribe(),
+            progress: progress.clone(),
+            killed: senders.killed.subscribe(),
+            kills: AtomicU64::new(0),
+            starting: tokio::sync::Mutex::new(()),
             lease_from,
         };
+        tokio::spawn(async move { link.serve(senders, progress).await });
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Starts Postgres. Refused while any process of it is left.
+    /// Starts PostgreSQL and returns the postmaster's PID. Fails while any PostgreSQL process is left.
     ///
     /// # Errors
-    /// [`PostmasterError`]. After `Silent`, the state shows whether PostgreSQL started later.
+    /// After [`PostmasterError::Silent`], PostgreSQL may still start. The state shows whether it did.
     pub async fn start(&self, command: StartCommand) -> Result<u32, PostmasterError> {
         let _one_at_a_time = self.inner.starting.lock().await;
         let mut refused = self.inner.refused.clone();
@@ -142,14 +122,14 @@ impl Postmaster {
         let mut state = self.watch_state();
         state.mark_unchanged();
         if !self.current_state().is_gone() {
-            return Err(PostmasterError::Refused { why: "it still runs".to_owned() });
+            return Err(PostmasterError::Refused { why: "PostgreSQL is still running".to_owned() });
         }
         self.send(&ToSupervisor::Start(command))?;
         let answer = async {
             tokio::select! {
                 changed = refused.changed() => {
                     changed.map_err(|_| PostmasterError::SupervisorGone)?;
-                    let why = refused.borrow().1.clone();
+                    let why = refused.borrow().clone();
                     Err(PostmasterError::Refused { why })
                 }
                 running = state.wait_for(|state| state.pid().is_some()) => {
@@ -158,13 +138,14 @@ impl Postmaster {
                 }
             }
         };
-        tokio::time::timeout(START_BOUND, answer)
+        tokio::time::timeout(START_TIMEOUT, answer)
             .await
-            .unwrap_or(Err(PostmasterError::Silent { bound: START_BOUND }))
+            .unwrap_or(Err(PostmasterError::Silent { timeout: START_TIMEOUT }))
     }
 
-    /// SIGKILL to every process of Postgres; resolves when none is left. The only way to fence (§5).
-    /// It has no bound of its own: a process in uninterruptible sleep cannot be killed, and must be waited for.
+    /// Sends SIGKILL to every PostgreSQL process and resolves when none is left. This is the only way to
+    /// fence (§5). There is no timeout, because a process in uninterruptible sleep cannot be killed and has
+    /// to be waited for.
     pub async fn kill_all(&self) -> Result<(), PostmasterError> {
         let nonce = self.inner.kills.fetch_add(1, Ordering::Relaxed) + 1;
         self.send(&ToSupervisor::Kill { nonce })?;
@@ -173,7 +154,7 @@ impl Postmaster {
         Ok(())
     }
 
-    /// Fast shutdown; once `too_late` resolves every process is killed.
+    /// Requests a fast shutdown, and kills every process if `too_late` resolves first.
     pub async fn stop_fast(
         &self,
         too_late: impl Future<Output = ()>,
@@ -181,7 +162,7 @@ impl Postmaster {
         if self.current_state().is_gone() {
             return Ok(StopOutcome::NotRunning);
         }
-        self.signal(PostmasterSignal::Fast)?;
+        self.send(&ToSupervisor::Signal(PostmasterSignal::Fast))?;
         tokio::select! {
             gone = self.gone() => return Ok(gone?.map_or(StopOutcome::Killed, StopOutcome::Ended)),
             () = too_late => {}
@@ -190,18 +171,13 @@ impl Postmaster {
         Ok(StopOutcome::Killed)
     }
 
-    /// Signals the postmaster; nothing happens when there is none.
-    pub fn signal(&self, signal: PostmasterSignal) -> Result<(), PostmasterError> {
-        self.send(&ToSupervisor::Signal(signal))
-    }
-
-    /// Makes Postgres read its configuration again.
+    /// Makes PostgreSQL reload its configuration. Does nothing if no postmaster runs.
     pub fn reload(&self) -> Result<(), PostmasterError> {
-        self.signal(PostmasterSignal::Reload)
+        self.send(&ToSupervisor::Signal(PostmasterSignal::Reload))
     }
 
-    /// Tells the supervisor that the switchover is done and PostgreSQL is stopped. It kills what is left and ends the
-    /// container. This process may end.
+    /// Tells the supervisor that the switchover is done and PostgreSQL is stopped. The supervisor then kills
+    /// the remaining processes and ends the container. The agent may exit after this call.
     pub fn report_finished(&self) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::Finished)
     }
@@ -226,7 +202,6 @@ impl Postmaster {
         self.inner.start_errors.borrow().clone()
     }
 
-    /// Reports changes of the state.
     pub fn watch_state(&self) -> watch::Receiver<PostmasterState> {
         self.inner.state.clone()
     }
@@ -236,7 +211,7 @@ impl Postmaster {
         self.inner.terminating.clone()
     }
 
-    /// Random per start of the supervisor (K3).
+    /// The random number that the supervisor draws at each of its starts (K3).
     pub fn boot(&self) -> Boot {
         self.inner.boot
     }
@@ -246,12 +221,11 @@ impl Postmaster {
         *self.inner.lock.borrow()
     }
 
-    /// The driver's progress, without which no heartbeat is sent.
     pub fn progress(&self) -> &LoopProgress {
         &self.inner.progress
     }
 
-    /// Resolves when the supervisor is gone; this process should end then.
+    /// Resolves when the supervisor is gone. The agent should exit then.
     pub async fn supervisor_gone(&self) {
         let mut state = self.watch_state();
         while state.changed().await.is_ok() {}
@@ -267,14 +241,14 @@ impl Postmaster {
         }
     }
 
-    /// The message is sent when this returns, even if this process ends right after.
-    fn send(&self, wish: &ToSupervisor) -> Result<(), PostmasterError> {
-        self.inner.to_supervisor.send(wish).map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => PostmasterError::Silent { bound: Duration::ZERO },
+    /// The message has been sent when this returns, so the agent may exit right afterwards.
+    fn send(&self, request: &ToSupervisor) -> Result<(), PostmasterError> {
+        self.inner.to_supervisor.send(request).map_err(|error| match error.kind() {
+            std::io::ErrorKind::WouldBlock => PostmasterError::Silent { timeout: Duration::ZERO },
             _ => PostmasterError::SupervisorGone,
         })?;
         steps::report(StepKind::Supervisor, || {
-            let wish = match wish {
+            let request = match request {
                 ToSupervisor::Heartbeat { .. } => "heartbeat",
                 ToSupervisor::Start(_) => "start",
                 ToSupervisor::Kill { .. } => "kill",
@@ -283,7 +257,7 @@ impl Postmaster {
                 ToSupervisor::LeaseFrom { .. } => "lease",
                 ToSupervisor::Finished => "finished",
             };
-            wish.to_owned()
+            request.to_owned()
         });
         Ok(())
     }

@@ -1,9 +1,11 @@
-//! Prints the record, as this member last saw it, as a Lease that a human can create. That is needed when the
-//! cluster's own Lease was deleted and the operator cannot put it back, because a member is gone for good (§2: a lost
-//! record is rebuilt from what *all* members say, and before that nobody is elected and nothing is initialised).
+//! Prints this member's copy of the record as a Lease that an administrator can create.
 //!
-//! It only prints what the volume keeps. Must never talk to the API server, nor be run by the agent itself. Proved by
-//! the test below and by the scenario `record-restored-by-hand` of `cargo xtask test e2e --all`.
+//! That is needed when the cluster's Lease was deleted and a member is permanently gone. The operator
+//! rebuilds a lost record only from the answers of *all* members, and until then the cluster neither elects
+//! nor initializes (§2).
+//!
+//! The command only reads the volume. It must never talk to the API server, and the agent must never run it.
+//! The scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
 
 use std::io::Write;
 
@@ -16,10 +18,10 @@ use postgres::durable_file::DurableFile;
 
 use crate::config::Config;
 
-/// Prints the Lease as JSON to standard output, and to standard error which write of the record it holds.
+/// Prints the Lease as JSON to standard output, and the record's epoch and generation to standard error.
 ///
 /// # Errors
-/// When this volume keeps no record, or it cannot be read.
+/// The volume has no copy of the record, or the copy cannot be read.
 pub(crate) fn print_lease(config: &Config) -> anyhow::Result<()> {
     let file = DurableFile::<Promise>::new(Layout::new(&config.places.volume).promise());
     let promise = file.load()?.context("this volume holds no promise yet")?;
@@ -48,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_read_as_the_same_record_under_any_uid() {
+    fn the_printed_lease_holds_the_same_record_under_a_new_uid() {
         let mut record = crate::driver::fixtures::record(1, 7);
         record.lease_uid = Some("of the deleted one".to_owned());
         // A double cannot hold this number, so tools that parse JSON numbers as doubles would change it.

@@ -1,7 +1,7 @@
 //! The agent itself: connects the peer channel, the HTTP server, the supervisor and the driver.
 //!
-//! It runs on a single thread. It waits nearly all the time, its file system calls are short, and what may take long
-//! runs on other threads (`postgres::durable`).
+//! The agent runs on a single thread, because it waits nearly all the time and its file system calls are
+//! short. Calls that may take long run on other threads (`postgres::durable`).
 
 use anyhow::Context;
 use kubernetes::client::Origin;
@@ -13,10 +13,11 @@ use crate::http::{self, StatusHandle};
 use crate::peers::{self, Channel};
 use crate::postmaster::{LoopProgress, Postmaster};
 
-/// Runs the agent until the supervisor ends it. `api_server`: where to find it; in pods their service account says so.
+/// Runs the agent until the supervisor ends it. `api_server` says where to find the API server and the
+/// credentials. In a pod, both come from the service account.
 ///
 /// # Errors
-/// What keeps it from starting, or the driver's error; the supervisor starts it again.
+/// The agent cannot start, or its main loop failed. The supervisor then restarts it.
 pub fn run(config: Config, api_server: Origin) -> anyhow::Result<()> {
     // An agent without its supervisor must not act on anything.
     set_parent_process_death_signal(Some(Signal::KILL)).context("cannot tie the agent to its supervisor")?;
@@ -30,7 +31,7 @@ pub fn run(config: Config, api_server: Origin) -> anyhow::Result<()> {
 
 async fn serve(config: Config, api_server: Origin) -> anyhow::Result<()> {
     let postmaster = Postmaster::connect(LoopProgress::default()).await.context("no supervisor")?;
-    let status = StatusHandle::new();
+    let status = StatusHandle::default();
     let listener = listener::bind(config.http_listen)
         .with_context(|| format!("cannot listen on {}", config.http_listen))?;
     tokio::spawn(http::serve(listener, status.clone()));

@@ -1,10 +1,12 @@
 //! PID 1: the part of a member that must survive when the agent or PostgreSQL fails.
 //!
-//! It is one thread with one loop, which waits only in `poll`. It starts the agent and, on the agent's request,
-//! PostgreSQL; reaps all processes; holds the volume's lock; answers the kubelet; and kills every process of
-//! PostgreSQL when the agent has been silent for two seconds (§5). Must never end because PostgreSQL or the agent did
-//! (K8), never report that PostgreSQL is gone while a process of it is left (P7), and never wait for anybody. The
-//! test is `tests/supervisor.rs`.
+//! The supervisor is one thread with one loop, which blocks only in `poll`. It starts the agent and, on the
+//! agent's request, PostgreSQL. It reaps all processes, holds the volume's lock and answers the liveness
+//! probe. It kills every PostgreSQL process when the agent has been silent for two seconds (§5).
+//!
+//! The supervisor never exits because PostgreSQL or the agent did (K8). It never reports that PostgreSQL is
+//! gone while one of its processes is left (P7), and it never waits for another process. `tests/supervisor`
+//! tests this.
 
 mod agent_process;
 mod child_log;
@@ -32,7 +34,6 @@ use crate::clock;
 use crate::config::SupervisorConfig;
 use crate::control::{Exit, StartCommand, ToAgent, ToSupervisor};
 use agent_process::AgentProcess;
-pub use agent_process::BOOT_VARIABLE;
 use child_log::{ChildLog, LogSource};
 use livez::Livez;
 use output::{Level, Output};
@@ -42,10 +43,9 @@ use signals::Signals;
 use termination::{Termination, TerminationStep};
 use volume_lock::{LockAttempt, VolumeLock};
 
-/// The longest time between two turns of the loop.
-const TURN: Duration = Duration::from_secs(1);
-/// How often an error that lasts is logged again.
-const REPEAT: Duration = Duration::from_secs(10);
+const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a persistent error is logged again.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the pod ends.
 ///
@@ -76,9 +76,10 @@ struct Supervisor {
     mark: Option<ServerMark>,
     /// The start of the agent's lease, as the agent reported it.
     lease_from: Option<Instant>,
-    /// The last `Kill` to be answered.
+    /// The nonce of the agent's last `Kill`, which the next `AllGone` repeats.
     nonce: u64,
-    /// A dead agent may have left processes, such as a clone, which must end before the next agent starts.
+    /// Whether the processes of a dead agent, such as a clone, are being killed. The next agent starts
+    /// afterwards.
     sweeping: bool,
     termination: Option<Termination>,
     logged_errors: BTreeMap<&'static str, Instant>,
@@ -99,7 +100,7 @@ impl Supervisor {
             signals: Signals::register()?,
             livez: Livez::new(config.live_listen),
             lock: VolumeLock::new(config.places.lock()),
-            agent: AgentProcess::new(config.agent_program.clone(), boot),
+            agent: AgentProcess::new(config.agent_program.clone()),
             agent_log: ChildLog::new(LogSource::Agent)?,
             postgres: PostgresProcesses::Gone,
             postgres_log: ChildLog::new(LogSource::Postgres)?,
@@ -138,43 +139,49 @@ impl Supervisor {
         }
     }
 
-    /// Ends the container if its runtime process has died. Otherwise it lives on as an orphan without a network,
-    /// while the kubelet starts another one on the same volume, which waits for this one's lock for ever. The runtime
-    /// process holds the reading end of the log, so its death shows at once; a runtime that merely restarts keeps it
-    /// open.
+    /// Ends the container if its runtime process has died. Otherwise the container would live on without a
+    /// network, and the replacement that the kubelet starts on the same volume would wait forever for the
+    /// lock.
+    ///
+    /// The runtime process holds the reading end of the log pipe, so its death is visible immediately. A
+    /// container runtime that merely restarts keeps the pipe open.
     fn end_if_abandoned(&mut self) {
-        if self.termination.as_ref().is_some_and(Termination::finished) || !self.output.is_abandoned() {
+        if self.is_finished() || !self.output.is_abandoned() {
             return;
         }
         self.termination.get_or_insert_with(|| Termination::new(&self.config)).finish();
         self.postgres.kill_all(true);
     }
 
+    fn is_finished(&self) -> bool {
+        self.termination.as_ref().is_some_and(Termination::finished)
+    }
+
     fn wait_for_event(&mut self) {
         let now = clock::now();
         let dues = [
             self.agent.start_at().filter(|_| self.may_start_agent()),
-            self.agent.silent_at(matches!(self.postgres, PostgresProcesses::Running { .. })),
+            self.agent.silent_at(self.postgres.is_running()),
             self.postgres.due(),
             self.lock.due(),
             self.termination.as_ref().map(Termination::due).filter(|due| *due > now),
             self.sweeping.then(|| now.after(Duration::from_millis(20))),
         ];
-        let due = dues.into_iter().flatten().min().map_or(TURN, |due| due.since(now));
+        let due = dues.into_iter().flatten().min().map_or(MAX_POLL_TIMEOUT, |due| due.since(now));
         // Overdue work may be blocked on something else, so wait at least 1 ms to avoid spinning.
-        let due = due.clamp(Duration::from_millis(1), TURN);
+        let due = due.clamp(Duration::from_millis(1), MAX_POLL_TIMEOUT);
         let timeout = Timespec {
             tv_sec: i64::try_from(due.as_secs()).unwrap_or(1),
             tv_nsec: i64::from(due.subsec_nanos()),
         };
         let mut fds: Vec<PollFd<'_>> = Vec::new();
-        self.signals.interest(&mut fds);
-        self.livez.interest(&mut fds);
-        self.agent.interest(&mut fds);
-        self.agent_log.interest(&mut fds);
-        self.postgres_log.interest(&mut fds);
-        self.output.interest(&mut fds);
-        // After an interrupted or failed wait the next turn does what is due.
+        self.signals.add_poll_fds(&mut fds);
+        self.livez.add_poll_fds(&mut fds);
+        self.agent.add_poll_fds(&mut fds);
+        self.agent_log.add_poll_fds(&mut fds);
+        self.postgres_log.add_poll_fds(&mut fds);
+        self.output.add_poll_fds(&mut fds);
+        // Errors can be ignored, because the next iteration does whatever is due.
         let _ = poll(&mut fds, Some(&timeout));
     }
 
@@ -230,8 +237,8 @@ impl Supervisor {
     }
 
     fn handle_agent_messages(&mut self) {
-        for said in self.agent.receive() {
-            match said {
+        for message in self.agent.receive() {
+            match message {
                 Ok(ToSupervisor::Heartbeat { .. }) => {}
                 Ok(ToSupervisor::LeaseFrom { at }) => self.lease_from = Some(at),
                 Ok(ToSupervisor::Start(command)) => self.start_postgres(&command),
@@ -258,9 +265,9 @@ impl Supervisor {
         let refuse = if !self.lock.permits_start() {
             Some("another process holds the volume's lock".to_owned())
         } else if !self.postgres.is_gone() {
-            Some("processes of it are left".to_owned())
-        } else if self.termination.as_ref().is_some_and(Termination::finished) {
-            Some("the pod ends".to_owned())
+            Some("processes of the previous postmaster are still running".to_owned())
+        } else if self.is_finished() {
+            Some("the pod is terminating".to_owned())
         } else {
             None
         };
@@ -286,9 +293,10 @@ impl Supervisor {
         }
     }
 
-    /// Kills PostgreSQL and the agent when the agent is silent: it could not fence a primary any more (§5).
+    /// Kills PostgreSQL and the agent when the agent is silent, because a silent agent cannot fence a primary
+    /// (§5).
     fn kill_if_agent_is_silent(&mut self) {
-        let running = matches!(self.postgres, PostgresProcesses::Running { .. });
+        let running = self.postgres.is_running();
         let now = clock::now();
         if self.agent.silent_at(running).is_none_or(|at| now < at) {
             return;
@@ -299,7 +307,7 @@ impl Supervisor {
                 "the agent is silent: every process of Postgres is killed",
                 json!({}),
             );
-        } else if matches!(self.postgres, PostgresProcesses::Gone) {
+        } else if self.postgres.is_gone() {
             self.output.log(Level::Error, "the agent is silent and is killed", json!({}));
         }
         self.postgres.kill_all(true);
@@ -344,10 +352,7 @@ impl Supervisor {
         let hello = ToAgent::Hello {
             boot: self.boot,
             holds_lock: self.lock.held(),
-            postmaster: match self.postgres {
-                PostgresProcesses::Running { pid } => Some(pid.cast_unsigned()),
-                _ => None,
-            },
+            postmaster: self.postgres.pid().filter(|_| self.postgres.is_running()).map(i32::cast_unsigned),
             ending: matches!(self.postgres, PostgresProcesses::Ending(_)),
             terminating: self.termination.is_some(),
             lease_from: self.lease_from,
@@ -359,9 +364,9 @@ impl Supervisor {
         }
     }
 
-    /// Ends the pod step by step. Returns whether the supervisor may end.
+    /// Takes the next step of the pod's termination. Returns whether the supervisor may exit.
     fn continue_termination(&mut self) -> bool {
-        if self.signals.terminate() && self.termination.is_none() {
+        if self.signals.termination_requested() && self.termination.is_none() {
             self.output.log(Level::Info, "the pod is asked to end", json!({}));
             self.termination = Some(Termination::new(&self.config));
             self.send_to_agent(&ToAgent::Terminating);
@@ -396,10 +401,10 @@ impl Supervisor {
         }
     }
 
-    /// Whether to log this error now: at once, and then every [`REPEAT`].
+    /// Whether to log this error now. An error is logged immediately, and then every [`ERROR_LOG_INTERVAL`].
     fn is_error_due(&mut self, what: &'static str) -> bool {
         let now = clock::now();
-        let due = self.logged_errors.get(what).is_none_or(|said| now >= said.after(REPEAT));
+        let due = self.logged_errors.get(what).is_none_or(|logged| now >= logged.after(ERROR_LOG_INTERVAL));
         if due {
             self.logged_errors.insert(what, now);
         }

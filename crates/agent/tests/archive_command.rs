@@ -6,7 +6,7 @@ use std::os::unix::net::UnixListener;
 use agent::archive_command::{ArchiveCommand, archive};
 
 #[test]
-fn only_the_agents_word_lets_postgresql_remove_a_file() {
+fn the_command_succeeds_only_when_the_agent_confirms() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("agent");
     let listener = UnixListener::bind(&socket).unwrap();

@@ -1,4 +1,4 @@
-//! What the agent shows, asked over a socket.
+//! Tests the agent's HTTP endpoints over a real socket.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,6 +33,13 @@ fn view() -> View {
     }
 }
 
+async fn start_server(status: StatusHandle) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let at = listener.local_addr().expect("an address");
+    tokio::spawn(serve(listener, status));
+    at
+}
+
 async fn get(at: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(at).await.expect("an answer");
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
@@ -43,11 +50,9 @@ async fn get(at: SocketAddr, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn people_and_kubelet_are_told() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
-    let status = StatusHandle::new();
-    tokio::spawn(serve(listener, status.clone()));
+async fn readyz_status_and_metrics_show_what_was_published() {
+    let status = StatusHandle::default();
+    let at = start_server(status.clone()).await;
     let get = |path| get(at, path);
     assert!(get("/readyz").await.contains("503") && get("/readyz").await.contains("the agent is starting"));
 
@@ -85,12 +90,10 @@ async fn people_and_kubelet_are_told() {
     }
 }
 
-/// K7: the kubelet waits one second for an answer, and any pod may connect.
+/// The kubelet waits only one second for an answer, and any pod may connect (K7).
 #[tokio::test]
 async fn the_kubelet_is_answered_at_once_and_idle_connections_do_not_pile_up() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
-    tokio::spawn(serve(listener, StatusHandle::new()));
+    let at = start_server(StatusHandle::default()).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
         idle.push(TcpStream::connect(at).await.unwrap());
@@ -98,12 +101,12 @@ async fn the_kubelet_is_answered_at_once_and_idle_connections_do_not_pile_up() {
     let answer = tokio::time::timeout(Duration::from_millis(500), get(at, "/readyz")).await.unwrap();
     assert!(answer.contains("503"), "{answer}");
     let ended = tokio::time::timeout(Duration::from_secs(1), idle[0].read_u8()).await;
-    assert!(ended.is_ok(), "the oldest makes room");
+    assert!(ended.is_ok(), "the oldest connection is closed");
 }
 
 #[test]
 fn the_same_decision_again_is_counted_not_listed() {
-    let status = StatusHandle::new();
+    let status = StatusHandle::default();
     for n in 0..5 {
         let because = vec![Reason::LeaderSilent { millis: n }];
         status.publish(&view(), &Decision { because, ..Decision::default() });

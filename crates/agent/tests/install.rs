@@ -1,4 +1,4 @@
-//! `install` as the init container runs it, twice.
+//! Runs `install` twice, as a restarted init container would.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::process::Command;
 
 /// initdb and libpq need a passwd entry for the pod's UID (P26).
 #[test]
-fn the_binary_and_names_for_its_user_are_put_in_place() {
+fn install_writes_the_binary_and_the_passwd_and_group_files() {
     let dir = tempfile::tempdir().unwrap();
     let (bin, passwd) = (dir.path().join("bin"), dir.path().join("etc/passwd"));
     for _ in 0..2 {

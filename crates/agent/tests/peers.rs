@@ -1,6 +1,7 @@
-//! The peer channel on loopback: one address per member (127.0.0.x), one port, certificates of a real authority.
+//! Tests the peer channel on loopback, with one address per member (127.0.0.x), one shared port, and
+//! certificates of a real authority.
 
-#![expect(clippy::unwrap_used, reason = "what surrounds the tests may fail them too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic, too")]
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -18,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use wire::{Answer, AskError, MemberClient, Question};
 
-struct Cluster {
+struct PeerCluster {
     authority: Authority,
     port: u16,
 }
@@ -31,7 +32,7 @@ fn address(ordinal: u8) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 10 + ordinal))
 }
 
-fn words(ordinal: u8, boot: u64) -> Announcement {
+fn announcement(ordinal: u8, boot: u64) -> Announcement {
     Announcement {
         member: MemberId { name: name(ordinal), incarnation: Incarnation(u64::from(ordinal)) },
         pod_uid: format!("uid-{ordinal}"),
@@ -69,7 +70,7 @@ fn authority() -> Authority {
     Authority::create("pg", jiff::Timestamp::now()).unwrap()
 }
 
-impl Cluster {
+impl PeerCluster {
     fn new() -> Self {
         let port = loopback::port().unwrap();
         Self { authority: authority(), port }
@@ -79,8 +80,17 @@ impl Cluster {
         peer_leaf(&self.authority)
     }
 
-    /// A member that does not speak yet.
-    fn mute(&self, ordinal: u8, boot: u64) -> Channel {
+    fn bundle(&self) -> pki::Bundle {
+        pki::Bundle::from_pem(self.authority.certificate_pem()).unwrap()
+    }
+
+    /// Two members that announce to each other: `pg-0` with boot 1, and `pg-1` with boot 2.
+    fn pair(&self) -> (Channel, Channel) {
+        (self.member(0, 1, &[0, 1]), self.member(1, 2, &[0, 1]))
+    }
+
+    /// A member that listens, but has no certificates, announcement or peers yet.
+    fn unconfigured_member(&self, ordinal: u8, boot: u64) -> Channel {
         let options = ChannelOptions {
             listen: SocketAddr::new(address(ordinal), self.port),
             member: name(ordinal),
@@ -94,10 +104,10 @@ impl Cluster {
     }
 
     fn member(&self, ordinal: u8, boot: u64, peers: &[u8]) -> Channel {
-        let channel = self.mute(ordinal, boot);
+        let channel = self.unconfigured_member(ordinal, boot);
         let leaf = self.leaf();
         channel.set_tls(self.authority.certificate_pem(), leaf.certificate_pem(), leaf.key_pem()).unwrap();
-        channel.announce(words(ordinal, boot));
+        channel.announce(announcement(ordinal, boot));
         channel.set_peers(peers.iter().map(|peer| (name(*peer), address(*peer))).collect());
         channel
     }
@@ -108,11 +118,10 @@ fn peer_leaf(authority: &Authority) -> IssuedCertificate {
     authority.issue(&Leaf::peer("peer:shop/pg", names), jiff::Timestamp::now()).unwrap()
 }
 
-/// A connection to this member that proves membership.
-async fn speaker(cluster: &Cluster, to: u8) -> TlsStream<TcpStream> {
+/// Connects to the member `to` with a valid peer certificate.
+async fn connect_as_peer(cluster: &PeerCluster, to: u8) -> TlsStream<TcpStream> {
     let leaf = cluster.leaf();
-    let bundle = pki::Bundle::from_pem(cluster.authority.certificate_pem()).unwrap();
-    let client = pki::peer_client_config(&bundle, leaf.certificate_pem(), leaf.key_pem()).unwrap();
+    let client = pki::peer_client_config(&cluster.bundle(), leaf.certificate_pem(), leaf.key_pem()).unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client));
     let tcp = TcpStream::connect((address(to), cluster.port)).await.unwrap();
     let host = api::names::member_host("pg", "shop", &name(to).0).try_into().unwrap();
@@ -134,8 +143,8 @@ fn hears(channel: &Channel, ordinal: u8, test: impl Fn(&ha::Peer) -> bool) -> bo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_members_hear_and_confirm_each_other() {
-    let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
+    let cluster = PeerCluster::new();
+    let (zero, one) = cluster.pair();
     eventually("both hear", || hears(&zero, 1, |_| true) && hears(&one, 0, |_| true)).await;
     eventually("confirmed", || hears(&zero, 1, |peer| peer.confirmed_at.is_some())).await;
     let confirmed = |channel: &Channel, of| channel.heard()[&name(of)].confirmed_at;
@@ -148,9 +157,9 @@ async fn two_members_hear_and_confirm_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_member_notes_reaches_the_others_and_goes_again() {
-    let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
+async fn notes_reach_the_peers_and_can_be_withdrawn() {
+    let cluster = PeerCluster::new();
+    let (zero, one) = cluster.pair();
     let kept = api::KeptWal { path: "/data/diverged/1".into(), bytes: 16_777_216 };
     one.note(Notes { diverged_wal: vec![kept.clone()], ..Notes::default() });
     let seen = |channel: &Channel| {
@@ -163,8 +172,8 @@ async fn what_a_member_notes_reaches_the_others_and_goes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn news_travel_at_once_and_wake_the_driver_and_repetition_does_not() {
-    let cluster = Cluster::new();
+async fn changes_wake_the_driver_immediately_and_heartbeats_do_not() {
+    let cluster = PeerCluster::new();
     let all = [0, 1, 2];
     let zero = cluster.member(0, 1, &all);
     let (one, two) = (cluster.member(1, 1, &all), cluster.member(2, 1, &all));
@@ -179,7 +188,7 @@ async fn news_travel_at_once_and_wake_the_driver_and_repetition_does_not() {
     for epoch in 1..=20 {
         tokio::time::sleep(Duration::from_millis(37)).await;
         let began = Instant::now();
-        zero.announce(Announcement { released: true, sealed_below: Epoch(epoch), ..words(0, 1) });
+        zero.announce(Announcement { released: true, sealed_below: Epoch(epoch), ..announcement(0, 1) });
         tokio::time::timeout(Duration::from_secs(2), one.changed()).await.unwrap();
         total += began.elapsed();
         assert!(hears(&one, 0, |peer| peer.announcement.sealed_below == Epoch(epoch)));
@@ -187,37 +196,38 @@ async fn news_travel_at_once_and_wake_the_driver_and_repetition_does_not() {
     assert!(total / 20 < Duration::from_millis(50), "{:?} on average", total / 20);
 }
 
-/// K10: another authority's certificate, in both directions, and no certificate at all.
+/// Covers a certificate of another authority, in both directions, and a client without TLS (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_is_neither_heard_nor_told() {
-    let cluster = Cluster::new();
+async fn a_stranger_can_neither_send_nor_receive_announcements() {
+    let cluster = PeerCluster::new();
     let zero = cluster.member(0, 1, &[0, 1]);
     let theirs = authority();
-    let stranger = cluster.mute(1, 6);
+    let stranger = cluster.unconfigured_member(1, 6);
     let leaf = peer_leaf(&theirs);
-    // It trusts everybody it could meet, and signs for itself.
-    let bundle = cluster.authority.certificate_pem().to_owned() + theirs.certificate_pem();
-    stranger.set_tls(&bundle, leaf.certificate_pem(), leaf.key_pem()).unwrap();
-    stranger.announce(words(1, 6));
+    // The stranger trusts both authorities, but its own certificate comes from the wrong one.
+    let all_authorities = cluster.authority.certificate_pem().to_owned() + theirs.certificate_pem();
+    stranger.set_tls(&all_authorities, leaf.certificate_pem(), leaf.key_pem()).unwrap();
+    stranger.announce(announcement(1, 6));
     stranger.set_peers([(name(0), address(0))].into());
 
     let mut plain = TcpStream::connect((address(0), cluster.port)).await.unwrap();
-    let said = serde_json::to_vec(&words(2, 9)).unwrap();
+    let said = serde_json::to_vec(&announcement(2, 9)).unwrap();
     plain.write_u32(u32::try_from(said.len()).unwrap()).await.unwrap();
     let _ = plain.write_all(&said).await;
     let ended = tokio::time::timeout(Duration::from_secs(4), plain.read_to_end(&mut Vec::new())).await;
-    assert!(ended.is_ok(), "it is hung up on");
+    assert!(ended.is_ok(), "the connection is closed");
 
     tokio::time::sleep(Duration::from_millis(1200)).await;
     assert!(zero.heard().is_empty() && stranger.heard().is_empty());
 }
 
-/// Somebody of the cluster who is no member, as the operator is: asks, and hears nothing else.
-fn client(trusts: &Authority, proves: &IssuedCertificate) -> MemberClient {
-    MemberClient::new(trusts.certificate_pem(), proves.certificate_pem(), proves.key_pem()).unwrap()
+/// A client like the operator, which asks questions but is not a member.
+fn client(trusted: &Authority, certificate: &IssuedCertificate) -> MemberClient {
+    MemberClient::new(trusted.certificate_pem(), certificate.certificate_pem(), certificate.key_pem())
+        .unwrap()
 }
 
-async fn ask(cluster: &Cluster, client: &MemberClient, ordinal: u8) -> Result<Option<Kept>, AskError> {
+async fn ask(cluster: &PeerCluster, client: &MemberClient, ordinal: u8) -> Result<Option<Kept>, AskError> {
     let host = api::names::member_host("pg", "shop", &name(ordinal).0);
     let at = SocketAddr::new(address(ordinal), cluster.port);
     client.ask(&host, at, Question::LostRecord).await.map(|Answer { kept }| kept)
@@ -226,7 +236,7 @@ async fn ask(cluster: &Cluster, client: &MemberClient, ordinal: u8) -> Result<Op
 fn kept(ordinal: u8) -> Kept {
     let mut record = ha::Record::uninitialised("cluster");
     (record.epoch, record.generation) = (Epoch(3), 9);
-    // Beyond what a double holds.
+    // A double cannot hold this number.
     record.system_identifier = Some(7_710_892_149_182_922_774);
     let entry = |epoch| HistoryEntry {
         epoch: Epoch(epoch),
@@ -246,13 +256,14 @@ fn kept(ordinal: u8) -> Kept {
     }
 }
 
-/// §2: what the driver's newest turn said, and nothing when it said nothing or says nothing any more.
+/// The answer is the one that the driver set last. There is none before the first, or after it has expired
+/// (§2).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_proves_membership_may_ask_what_is_kept_of_a_lost_record() {
-    let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
+async fn an_authenticated_client_may_ask_about_a_lost_record() {
+    let cluster = PeerCluster::new();
+    let (zero, one) = cluster.pair();
     let operator = client(&cluster.authority, &cluster.leaf());
-    assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "no turn has said anything");
+    assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "no answer was set yet");
     zero.set_lost_record_answer(Some(kept(0)), agent::clock::now());
     one.set_lost_record_answer(None, agent::clock::now());
     assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), Some(kept(0)));
@@ -263,15 +274,15 @@ async fn who_proves_membership_may_ask_what_is_kept_of_a_lost_record() {
 
     zero.set_lost_record_answer(Some(kept(0)), agent::clock::now());
     tokio::time::sleep(Duration::from_millis(2100)).await;
-    assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "its driver stands still");
+    assert_eq!(ask(&cluster, &operator, 0).await.unwrap(), None, "the answer has expired");
     eventually("members talk as before", || hears(&zero, 1, |_| true) && hears(&one, 0, |_| true)).await;
-    assert_eq!(zero.heard().len(), 1, "who asks is no member");
+    assert_eq!(zero.heard().len(), 1, "the operator is not listed as a peer");
 }
 
-/// K10: what a member keeps is for its own cluster, and only a member of it is believed.
+/// A member answers only clients of its own cluster, and a client accepts answers only from members (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_that_asks_is_not_answered_nor_believed() {
-    let cluster = Cluster::new();
+async fn questions_need_peer_certificates_on_both_ends() {
+    let cluster = PeerCluster::new();
     let zero = cluster.member(0, 1, &[]);
     zero.set_lost_record_answer(Some(kept(0)), agent::clock::now());
     let (stranger, ours) = (authority(), cluster.leaf());
@@ -286,11 +297,11 @@ async fn a_stranger_that_asks_is_not_answered_nor_believed() {
     assert!(matches!(nobody, Err(AskError::Connect(_))), "{nobody:?}");
 }
 
-/// One of whom nothing is heard, and an agent that knows no questions: neither is an answer, nor do they cost more time
-/// than the bound.
+/// A silent member and an older agent that does not know the question both cause an error, within the
+/// timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_silent_or_does_not_know_the_question_has_not_answered() {
-    let cluster = Cluster::new();
+async fn asking_a_silent_or_older_agent_fails_in_time() {
+    let cluster = PeerCluster::new();
     let _silent = TcpListener::bind((address(0), cluster.port)).unwrap();
     let operator = client(&cluster.authority, &cluster.leaf());
     let began = Instant::now();
@@ -299,8 +310,7 @@ async fn who_is_silent_or_does_not_know_the_question_has_not_answered() {
     assert!(began.elapsed() < wire::ANSWER_TIMEOUT + Duration::from_millis(500), "{:?}", began.elapsed());
 
     let leaf = cluster.leaf();
-    let bundle = pki::Bundle::from_pem(cluster.authority.certificate_pem()).unwrap();
-    let server = pki::peer_server_config(&bundle, leaf.certificate_pem(), leaf.key_pem()).unwrap();
+    let server = pki::peer_server_config(&cluster.bundle(), leaf.certificate_pem(), leaf.key_pem()).unwrap();
     let older = tokio::net::TcpListener::bind((address(1), cluster.port)).await.unwrap();
     tokio::spawn(async move {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
@@ -313,16 +323,16 @@ async fn who_is_silent_or_does_not_know_the_question_has_not_answered() {
     assert!(matches!(older, Err(AskError::Answer(_))), "{older:?}");
 }
 
-/// Any pod may connect and say nothing.
+/// Any pod may connect and then send nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() {
-    let cluster = Cluster::new();
+    let cluster = PeerCluster::new();
     let zero = cluster.member(0, 1, &[0, 2]);
-    let mut one = speaker(&cluster, 0).await;
+    let mut one = connect_as_peer(&cluster, 0).await;
     let mut said = 0;
     let mut speak = async || {
         said += 1;
-        let announcement = Announcement { sent_at: ha::Instant(said), ..words(1, 1) };
+        let announcement = Announcement { sent_at: ha::Instant(said), ..announcement(1, 1) };
         one.write_all(&wire::frame::encode(&announcement).unwrap()).await.unwrap();
         one.flush().await.unwrap();
         eventually("it is heard", || hears(&zero, 1, |it| it.announcement.sent_at == ha::Instant(said)))
@@ -340,38 +350,38 @@ async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() 
     speak().await;
 }
 
-/// A member of the cluster may not send what costs memory without bound.
+/// Even an authenticated member must not be able to make the agent allocate unlimited memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endless_message_ends_the_connection() {
-    let cluster = Cluster::new();
+async fn an_oversized_message_ends_the_connection() {
+    let cluster = PeerCluster::new();
     let zero = cluster.member(0, 1, &[]);
-    let mut stream = speaker(&cluster, 0).await;
+    let mut stream = connect_as_peer(&cluster, 0).await;
     stream.write_u32(1 << 30).await.unwrap();
     stream.flush().await.unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(2), stream.read(&mut [0; 8])).await;
-    assert!(ended.is_ok(), "it is hung up on");
+    assert!(ended.is_ok(), "the connection is closed");
     assert!(zero.heard().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
-    let cluster = Cluster::new();
+    let cluster = PeerCluster::new();
     let zero = cluster.member(0, 1, &[0, 1]);
-    // Another runtime, so that the whole member can die at once, as a process does.
-    let life = |boot: u64| {
+    // The member gets its own runtime, so that all its tasks can end at once, as when a process dies.
+    let start_member = |boot: u64| {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let channel = runtime.block_on(async { cluster.member(1, boot, &[0, 1]) });
         (runtime, channel)
     };
-    let (runtime, channel) = tokio::task::block_in_place(|| life(5));
+    let (runtime, channel) = tokio::task::block_in_place(|| start_member(5));
     eventually("heard", || hears(&zero, 1, |peer| peer.confirmed_at.is_some() && !peer.refused)).await;
     drop(channel);
     runtime.shutdown_background();
     let took = eventually("refused", || hears(&zero, 1, |peer| peer.refused)).await;
     assert!(took < Duration::from_secs(1), "{took:?}");
 
-    let (runtime, channel) = tokio::task::block_in_place(|| life(6));
+    let (runtime, channel) = tokio::task::block_in_place(|| start_member(6));
     let back =
         |peer: &ha::Peer| peer.announcement.boot == Boot(6) && !peer.refused && peer.confirmed_at.is_some();
     let took = eventually("heard again", || hears(&zero, 1, back)).await;
@@ -381,11 +391,12 @@ async fn a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
     runtime.shutdown_background();
 }
 
-/// K10: the bundle grows first, then leaves change, then the bundle shrinks; the talk goes on at every step.
+/// The bundle grows first, then the certificates change, then the bundle shrinks. Announcements must arrive
+/// after every step (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_change_under_way() {
-    let cluster = Cluster::new();
-    let (zero, one) = (cluster.member(0, 1, &[0, 1]), cluster.member(1, 2, &[0, 1]));
+async fn announcements_continue_during_a_certificate_rotation() {
+    let cluster = PeerCluster::new();
+    let (zero, one) = cluster.pair();
     let next = authority();
     let both = cluster.authority.certificate_pem().to_owned() + next.certificate_pem();
     let (old, new) = (cluster.leaf(), peer_leaf(&next));
@@ -395,7 +406,7 @@ async fn certificates_change_under_way() {
         for channel in [&zero, &one] {
             channel.set_tls(bundle, leaf.certificate_pem(), leaf.key_pem()).unwrap();
         }
-        let (before, began) = (ha::Instant(agent::clock::now().0), Instant::now());
+        let (before, began) = (agent::clock::now(), Instant::now());
         let fresh = |peer: &ha::Peer| peer.confirmed_at > Some(before);
         eventually("confirmed anew", || hears(&zero, 1, fresh) && hears(&one, 0, fresh)).await;
         assert!(began.elapsed() < Duration::from_secs(2));

@@ -1,40 +1,43 @@
-//! What a user should know and may have to correct: shown in `/status`, counted in metrics, reported once as an
-//! Event.
+//! Problems that a user may have to correct. Each is shown in `/status`, counted in metrics, and reported
+//! once as an Event.
 
 use serde::Serialize;
 
 use crate::peers::Notes;
 
-/// Maximum number of directories in the resource's schema.
-const KEPT: usize = 16;
+/// The limit that the CRD's schema sets for directories of diverged WAL.
+const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
-/// What the last inspection has found.
+/// The problems that the last inspection found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// The protocol's settings that were changed by `ALTER SYSTEM`, or that have unexpected values in force (P15).
+    /// Settings that the protocol owns and that `ALTER SYSTEM` changed, or whose current value is unexpected
+    /// (P15).
     pub foreign_settings: Vec<String>,
-    /// The leader only, while a standby accepts no connections: transactions with many savepoints (P29).
+    /// Transactions with many savepoints. The leader reports them while a standby accepts no connections
+    /// (P29).
     pub many_savepoints: Vec<String>,
-    /// The leader only: each Secret whose password does not log in, why, and what to do.
+    /// The leader only: a message that names each Secret whose password fails to log in, the cause and the
+    /// fix.
     pub passwords_differ: Option<String>,
     /// Diverged WAL that is kept aside until the user deletes its directory (§4 step 10).
     pub diverged_wal: Vec<DivergedWal>,
-    /// The volume is nearly full: what takes the space, and what to do.
+    /// Set while the volume is nearly full: a message that says what uses the space and what to do.
     pub volume: Option<String>,
 }
 
 impl Findings {
-    /// The part that is sent to the peers. The leader writes it to the resource's status.
+    /// Returns the findings that are sent to the peers. The leader writes them to the resource's status.
     pub(crate) fn notes(&self, problem: Option<String>) -> Notes {
         let kept = |kept: &DivergedWal| api::KeptWal {
             path: kept.path.clone(),
             bytes: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
         };
         Notes {
-            diverged_wal: self.diverged_wal.iter().take(KEPT).map(kept).collect(),
+            diverged_wal: self.diverged_wal.iter().take(MAX_DIVERGED_WAL_ENTRIES).map(kept).collect(),
             problem,
             passwords_differ: self.passwords_differ.clone(),
             ..Notes::default()
@@ -50,6 +53,6 @@ pub struct DivergedWal {
     pub bytes: u64,
     /// Where this WAL diverged from the leader's, if known.
     pub fork: Option<String>,
-    /// Whether all diverged WAL is there; none if that is unknown.
+    /// Whether the directory holds all the diverged WAL, or `None` if that is unknown.
     pub complete: Option<bool>,
 }

@@ -1,8 +1,8 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
-//! Labels have few values: a verb, a kind, an outcome; never the name of an object, except for the few members'.
+//! Labels have few values, such as a verb, a kind or an outcome. The only names in labels are those of the
+//! few backup repositories.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::BackupStatus;
@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use postgres::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
+use prometheus_client::registry::{Metric, Registry};
 use telemetry::metrics::Metrics;
 
 use super::findings::Findings;
@@ -27,16 +28,14 @@ pub enum Verb {
     Delete,
 }
 
-/// How a request has ended.
+/// The result of a request to the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum RequestOutcome {
-    /// 2xx.
     Ok,
-    /// 409.
     Conflict,
-    /// Any other answer.
+    /// Any status other than 2xx or 409.
     Refused,
-    /// No answer: a timeout, a broken connection.
+    /// No answer, because of a timeout or a broken connection.
     Unknown,
 }
 
@@ -59,7 +58,7 @@ struct BackupGauges {
     duration: Family<RepositoryLabels, Gauge>,
     size: Family<RepositoryLabels, Gauge>,
     archived: Family<RepositoryLabels, Gauge>,
-    /// The repositories that have values now.
+    /// The repositories for which the gauges currently have values.
     shown: Arc<Mutex<Vec<String>>>,
 }
 
@@ -71,7 +70,6 @@ struct DecisionLabels {
 /// The agent's counters and gauges. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct AgentMetrics {
-    registry: Arc<Metrics>,
     epoch: Gauge,
     timeline: Gauge,
     leader: Gauge,
@@ -88,96 +86,77 @@ pub struct AgentMetrics {
     backup: BackupGauges,
     decisions: Family<DecisionLabels, Counter>,
     requests: Family<RequestLabels, Counter>,
-    starts: Counter<u64, AtomicU64>,
-    elections: Counter<u64, AtomicU64>,
+    starts: Counter,
+    elections: Counter,
+    registry: Arc<Metrics>,
 }
 
 impl Default for AgentMetrics {
     fn default() -> Self {
-        Self::new()
+        let mut metrics = Metrics::new("agent", env!("CARGO_PKG_VERSION"));
+        let agent = metrics.registry_mut().sub_registry_with_prefix("agent");
+        let mut gauge = |name, help| register::<Gauge>(agent, name, help);
+        Self {
+            epoch: gauge("epoch", "the record's epoch as last seen"),
+            timeline: gauge("timeline", "PostgreSQL's timeline; 0 when unknown"),
+            leader: gauge("is_leader", "1 while out of recovery with an open gate"),
+            sealed: gauge("sealed", "1 while sealed above the record's epoch"),
+            streaming: gauge(
+                "streaming",
+                "a standby: 1 while its walreceiver streams; a leader: standbys streaming",
+            ),
+            lag: gauge(
+                "lag_bytes",
+                "a standby: received and not replayed; a leader: its slowest streaming standby",
+            ),
+            peers: gauge("peers_heard", "members heard on the peer channel within the detection time"),
+            lowered: gauge(
+                "durability_lowered",
+                "the leader: roles and databases with a lower synchronous_commit",
+            ),
+            foreign: gauge("settings_foreign", "settings of the protocol that somebody else had changed"),
+            diverged: gauge(
+                "diverged_wal_bytes",
+                "diverged WAL that is kept aside until its directory is deleted",
+            ),
+            volume_size: gauge("volume_size_bytes", "size of the member's volume; 0 when unknown"),
+            volume_free: gauge("volume_free_bytes", "what is left of it"),
+            refused: gauge("identity_refused", "1 while the API server refuses this pod's identity"),
+            backup: BackupGauges {
+                finished: register(
+                    agent,
+                    "last_backup_timestamp_seconds",
+                    "the leader: when the last backup was complete",
+                ),
+                duration: register(agent, "last_backup_duration_seconds", "the leader: how long it took"),
+                size: register(agent, "last_backup_size_bytes", "the leader: size of the database in it"),
+                archived: register(
+                    agent,
+                    "archived_until_timestamp_seconds",
+                    "the leader: everything that was written before is in the archive",
+                ),
+                shown: Arc::default(),
+            },
+            decisions: register(
+                agent,
+                "decisions",
+                "turns of the driver, by whether there was something to do",
+            ),
+            requests: register(agent, "api_requests", "requests to the API server"),
+            starts: register(agent, "postgres_starts", "starts of PostgreSQL"),
+            elections: register(agent, "elections_won", "elections won by this member"),
+            registry: Arc::new(metrics),
+        }
     }
 }
 
-impl AgentMetrics {
-    pub fn new() -> Self {
-        let mut metrics = Metrics::new("agent", env!("CARGO_PKG_VERSION"));
-        let agent = metrics.registry_mut().sub_registry_with_prefix("agent");
-        let mut gauge = |name: &str, help: &str| {
-            let gauge = Gauge::default();
-            agent.register(name, help, gauge.clone());
-            gauge
-        };
-        let epoch = gauge("epoch", "the record's epoch as last seen");
-        let timeline = gauge("timeline", "PostgreSQL's timeline; 0 when unknown");
-        let leader = gauge("is_leader", "1 while out of recovery with an open gate");
-        let sealed = gauge("sealed", "1 while sealed above the record's epoch");
-        let streaming =
-            gauge("streaming", "a standby: 1 while its walreceiver streams; a leader: standbys streaming");
-        let lag = gauge(
-            "lag_bytes",
-            "a standby: received and not replayed; a leader: its slowest streaming standby",
-        );
-        let peers = gauge("peers_heard", "members heard on the peer channel within the detection time");
-        let lowered =
-            gauge("durability_lowered", "the leader: roles and databases with a lower synchronous_commit");
-        let foreign = gauge("settings_foreign", "settings of the protocol that somebody else had changed");
-        let diverged =
-            gauge("diverged_wal_bytes", "diverged WAL that is kept aside until its directory is deleted");
-        let volume_size = gauge("volume_size_bytes", "size of the member's volume; 0 when unknown");
-        let volume_free = gauge("volume_free_bytes", "what is left of it");
-        let refused = gauge("identity_refused", "1 while the API server refuses this pod's identity");
-        let backup = BackupGauges::default();
-        for (name, help, gauge) in [
-            (
-                "last_backup_timestamp_seconds",
-                "the leader: when the last backup was complete",
-                &backup.finished,
-            ),
-            ("last_backup_duration_seconds", "the leader: how long it took", &backup.duration),
-            ("last_backup_size_bytes", "the leader: size of the database in it", &backup.size),
-            (
-                "archived_until_timestamp_seconds",
-                "the leader: everything that was written before is in the archive",
-                &backup.archived,
-            ),
-        ] {
-            agent.register(name, help, gauge.clone());
-        }
-        let (decisions, requests) = (Family::default(), Family::default());
-        let (starts, elections) = (Counter::default(), Counter::default());
-        agent.register(
-            "decisions",
-            "turns of the driver, by whether there was something to do",
-            decisions.clone(),
-        );
-        agent.register("api_requests", "requests to the API server", requests.clone());
-        agent.register("postgres_starts", "starts of PostgreSQL", starts.clone());
-        agent.register("elections_won", "elections won by this member", elections.clone());
-        let registry = Arc::new(metrics);
-        Self {
-            registry,
-            epoch,
-            timeline,
-            leader,
-            sealed,
-            streaming,
-            lag,
-            peers,
-            lowered,
-            foreign,
-            diverged,
-            volume_size,
-            volume_free,
-            refused,
-            backup,
-            decisions,
-            requests,
-            starts,
-            elections,
-        }
-    }
+fn register<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}
 
-    /// A request to the API server ended; `kind` is the object's kind.
+impl AgentMetrics {
     pub fn count_request(&self, verb: Verb, kind: &'static str, outcome: RequestOutcome) {
         self.requests.get_or_create(&RequestLabels { verb, kind, outcome }).inc();
     }
@@ -193,7 +172,7 @@ impl AgentMetrics {
         }
     }
 
-    /// Sets the gauges of each repository. `backups` is `None` unless this member leads, which removes them.
+    /// Sets the gauges of each repository. A member that is not the leader passes `None`, which removes them.
     pub fn observe_backups(
         &self,
         backups: Option<&BackupStatus>,
@@ -239,10 +218,9 @@ impl AgentMetrics {
     }
 
     pub(super) fn observe_findings(&self, findings: &Findings) {
-        let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        self.lowered.set(count(findings.lowered_durability.len()));
-        self.foreign.set(count(findings.foreign_settings.len()));
-        self.diverged.set(signed(findings.diverged_wal.iter().map(|kept| kept.bytes).sum()));
+        self.lowered.set(signed(findings.lowered_durability.len()));
+        self.foreign.set(signed(findings.foreign_settings.len()));
+        self.diverged.set(signed(findings.diverged_wal.iter().map(|kept| kept.bytes).sum::<u64>()));
     }
 
     pub(super) fn count_decision(&self, acted: bool) {
@@ -251,24 +229,19 @@ impl AgentMetrics {
     }
 
     pub(super) fn observe(&self, view: &View) {
-        let recorded = match &view.record {
-            RecordView::Known { record, .. } => Some(record.epoch),
-            _ => None,
-        };
-        if let Some(epoch) = recorded {
-            self.epoch.set(signed(epoch.0));
-            self.sealed.set(i64::from(view.promise.sealed_below > epoch));
+        if let RecordView::Known { record, .. } = &view.record {
+            self.epoch.set(signed(record.epoch.0));
+            self.sealed.set(i64::from(view.promise.sealed_below > record.epoch));
         }
         let (timeline, leads, streaming, lag) = match &view.postgres {
             Postgres::Primary(primary) => {
                 let streaming = primary.walsenders.values().filter(|walsender| walsender.streaming);
                 let slowest = streaming.clone().filter_map(|walsender| walsender.flushed).min();
-                let lag = slowest.map_or(0, |slowest| behind(primary.flushed, slowest));
-                let count = i64::try_from(streaming.count()).unwrap_or(i64::MAX);
-                (primary.timeline.0, primary.gate == Gate::Open, count, lag)
+                let lag = slowest.map_or(0, |slowest| lag_bytes(primary.flushed, slowest));
+                (primary.timeline.0, primary.gate == Gate::Open, signed(streaming.count()), lag)
             }
             Postgres::Standby(standby) => {
-                let lag = standby.received.zip(standby.replayed).map_or(0, |(to, from)| behind(to, from));
+                let lag = standby.received.zip(standby.replayed).map_or(0, |(to, from)| lag_bytes(to, from));
                 (standby.timeline.0, false, i64::from(standby.streaming), lag)
             }
             Postgres::Stopped(stopped) => (stopped.timeline.0, false, 0, 0),
@@ -280,16 +253,16 @@ impl AgentMetrics {
         self.lag.set(lag);
         let now = crate::clock::now();
         let heard = view.peers.values().filter(|peer| now.since(peer.heard_at) < view.settings.detection);
-        self.peers.set(i64::try_from(heard.count()).unwrap_or(i64::MAX));
+        self.peers.set(signed(heard.count()));
     }
 }
 
-fn behind(ahead: Lsn, behind: Lsn) -> i64 {
+fn lag_bytes(ahead: Lsn, behind: Lsn) -> i64 {
     signed(ahead.0.saturating_sub(behind.0))
 }
 
-fn signed(n: u64) -> i64 {
-    i64::try_from(n).unwrap_or(i64::MAX)
+fn signed(n: impl TryInto<i64>) -> i64 {
+    n.try_into().unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -297,8 +270,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_leader_with_backups_tells_of_them() {
-        let metrics = AgentMetrics::new();
+    fn only_a_leader_with_backups_has_backup_gauges() {
+        let metrics = AgentMetrics::default();
         let repository = serde_json::from_value(serde_json::json!({
             "name": "main",
             "lastBackup": {"name": "a", "finishedAt": "2026-12-24T00:01:30Z", "size": 5000, "engineVersion": "2.60.0"},
@@ -322,10 +295,10 @@ mod tests {
             "matriarch_agent_last_backup_size_bytes 5000",
             "matriarch_agent_archived_until_timestamp_seconds 1798074000",
         ] {
-            assert!(text.iter().any(|there| there == line), "{line}: {text:?}");
+            assert!(text.iter().any(|found| found == line), "{line}: {text:?}");
         }
         metrics.observe_backups(None, |_| Some(until));
-        let told = |line: &String| line.contains("_backup_") || line.contains("_archived_");
-        assert!(!values().iter().any(told), "{:?}", values());
+        let is_backup_gauge = |line: &String| line.contains("_backup_") || line.contains("_archived_");
+        assert!(!values().iter().any(is_backup_gauge), "{:?}", values());
     }
 }

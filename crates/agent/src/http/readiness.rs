@@ -1,8 +1,9 @@
-//! Readiness (K7): PostgreSQL answers and follows the record.
+//! Decides whether the pod is ready: PostgreSQL accepts connections and has the role that the record gives it
+//! (K7).
 //!
-//! A standby must stream from the leader while one serves. It stays ready while there is no leader (a standby that is
-//! sealed for an election goes on serving reads), when it lags (it leaves `pgread` then), and when the API server
-//! cannot be read.
+//! A standby must stream from the leader while a leader serves. A standby stays ready in three cases: while
+//! there is no leader, because it still serves reads during an election; while it lags, because it is removed
+//! from `pgread` instead; and while the API server is unreachable.
 
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;
@@ -21,7 +22,7 @@ impl Readiness {
     }
 }
 
-/// The newest record that is known: read, or kept beside the promise.
+/// The record from the API server or, if that is unknown, the copy that is stored on the volume.
 pub(super) fn known_record(view: &View) -> Option<&Record> {
     match &view.record {
         RecordView::Known { record, .. } => Some(record.as_ref()),
@@ -29,8 +30,8 @@ pub(super) fn known_record(view: &View) -> Option<&Record> {
     }
 }
 
-/// Whether the member is ready, by the driver's view. `stream_is_missing`: the leader serves, and this standby should
-/// stream from it by now.
+/// Computes readiness from the driver's view. `stream_is_missing` means that a leader serves and this standby
+/// should be streaming from it by now.
 pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
     let record = known_record(view);
     let why = match &view.postgres {
@@ -41,7 +42,7 @@ pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
         Postgres::Starting => "PostgreSQL is starting or stopping".to_owned(),
         Postgres::Primary(primary) => match record {
             Some(record) if !leads(view, record) => {
-                "out of recovery, but the record names another".to_owned()
+                "out of recovery, but the record names another leader".to_owned()
             }
             _ if primary.gate == Gate::Closed => "promoted, and not open to clients yet".to_owned(),
             _ => return Readiness::Ready,
@@ -79,123 +80,49 @@ fn leads(view: &View, record: &Record) -> bool {
 mod tests {
     use super::super::missing_stream::MissingStream;
     use super::*;
-    use crate::driver::fixtures;
-    use std::collections::BTreeMap;
+    use crate::driver::fixtures::{self, primary, standby};
+    use ha::{Boot, Epoch, Instant, Timeline};
 
-    use ha::{
-        Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Names, Primary, Promise, Route,
-        Settings, Standby, Timeline, Upstream, Version,
-    };
-
-    fn member(ordinal: u64) -> MemberId {
-        MemberId { name: MemberName(format!("pg-{ordinal}")), incarnation: Incarnation(ordinal) }
+    /// The view of `pg-0` in epoch 3, with the leader that has this ordinal.
+    fn view(leader: Option<u64>, postgres: Postgres) -> View {
+        let mut record = fixtures::record(leader.unwrap_or_default(), 3);
+        record.leader = leader.and(record.leader);
+        fixtures::view(record, postgres)
     }
 
-    fn record(leader: Option<u64>) -> RecordView {
-        let mut record = Record::uninitialised("cluster");
-        record.epoch = Epoch(3);
-        record.leader = leader.map(|ordinal| {
-            let MemberId { name, incarnation } = member(ordinal);
-            let leader = serde_json::json!({
-                "name": name, "incarnation": incarnation, "podUid": "u", "boot": Boot(1), "node": "n",
-            });
-            serde_json::from_value(leader).unwrap()
-        });
-        RecordView::Known {
-            record: Box::new(record),
-            version: Version("1".into()),
-            lease_uid: "l".into(),
-            confirmed_at: Instant(0),
-            changed_at: Instant(0),
-        }
+    fn ready(leader: Option<u64>, postgres: Postgres) -> bool {
+        readiness(&view(leader, postgres), false).is_ready()
     }
 
-    fn view(record: RecordView, postgres: Postgres) -> View {
-        View {
-            member: member(0),
-            pod_uid: "u".into(),
-            boot: Boot(1),
-            node: "n".into(),
-            holds_volume_lock: true,
-            terminating: false,
-            settings: Settings::new([member(0).name]),
-            record,
-            promise: Promise::new(Incarnation(0), "cluster"),
-            postgres,
-            peers: BTreeMap::new(),
-            route: Route::Unknown,
-            swapping: false,
-            promoting: false,
-            promotion_moved_at: None,
-            rewound_wal_end: None,
-        }
-    }
-
-    fn standby(of: Option<u64>) -> Postgres {
-        Postgres::Standby(Standby {
-            timeline: Timeline(1),
-            upstream: of.map(|ordinal| Upstream {
-                member: member(ordinal),
-                boot: Boot(1),
-                address: "10.0.0.1".into(),
-                epoch: Epoch(3),
-            }),
-            streaming: false,
-            received: None,
-            received_at: None,
-            replayed: None,
-            end: None,
-            gate: Gate::Open,
-            answers: true,
-        })
-    }
-
-    fn primary(gate: Gate) -> Postgres {
-        Postgres::Primary(Box::new(Primary {
-            timeline: Timeline(1),
-            control_timeline: Timeline(1),
-            gate,
-            names: Names::Unknown,
-            flushed: Lsn(1),
-            first_record: Lsn(1),
-            fence_xid: None,
-            walsenders: BTreeMap::new(),
-            prepared: [].into(),
-            provisioned: true,
-            wal_begins: None,
-        }))
-    }
-
-    fn unknown() -> RecordView {
-        RecordView::Unknown { why: "api server".into() }
+    fn ready_without_api_server(postgres: Postgres) -> bool {
+        let record = RecordView::Unknown { why: "api server".into() };
+        readiness(&View { record, ..view(None, postgres) }, false).is_ready()
     }
 
     #[test]
     fn k7_a_standby_is_ready_without_a_leader_and_without_an_api_server_but_not_when_it_follows_nobody() {
-        let ready = |record, postgres| readiness(&view(record, postgres), false).is_ready();
-        assert!(ready(record(Some(1)), standby(Some(1))));
-        assert!(ready(record(None), standby(None)));
-        assert!(ready(unknown(), standby(Some(1))));
-        assert!(!ready(record(Some(2)), standby(Some(1))), "of the former leader");
-        assert!(!ready(record(Some(1)), standby(None)));
-        let mut electing = view(record(Some(1)), standby(None));
+        assert!(ready(Some(1), standby(Some(1))));
+        assert!(ready(None, standby(None)));
+        assert!(ready_without_api_server(standby(Some(1))));
+        assert!(!ready(Some(2), standby(Some(1))), "it follows the former leader");
+        assert!(!ready(Some(1), standby(None)));
+        let mut electing = view(Some(1), standby(None));
         electing.promise.sealed_below = Epoch(4);
         assert!(readiness(&electing, false).is_ready(), "sealed for an election");
     }
 
-    /// `pg-0` beside a leader that says this, `seconds` after it was first seen.
-    struct Beside {
+    /// `pg-0` as a standby of `pg-1`, observed over time.
+    struct ObservedStandby {
         view: View,
         streaming: MissingStream,
     }
 
-    impl Beside {
-        fn at(&mut self, seconds: u64, leads: bool, streams: bool) -> bool {
+    impl ObservedStandby {
+        /// Returns the readiness at this time, given whether `pg-1` announces that it leads and whether
+        /// `pg-0` streams.
+        fn ready_at(&mut self, seconds: u64, leads: bool, streams: bool) -> bool {
             let now = Instant(seconds * 1_000_000_000);
-            let (name, mut peer) = fixtures::peer(1, |said| {
-                said.boot = Boot(1);
-                said.leads = leads.then_some(Epoch(3));
-            });
+            let (name, mut peer) = fixtures::peer(1, |announced| announced.leads = leads.then_some(Epoch(3)));
             peer.heard_at = now;
             self.view.peers.insert(name, peer);
             if let Postgres::Standby(standby) = &mut self.view.postgres {
@@ -206,61 +133,63 @@ mod tests {
         }
     }
 
-    fn beside() -> Beside {
-        Beside { view: view(record(Some(1)), standby(Some(1))), streaming: MissingStream::default() }
+    fn observed_standby() -> ObservedStandby {
+        ObservedStandby { view: view(Some(1), standby(Some(1))), streaming: MissingStream::default() }
     }
 
     #[test]
     fn k7_a_standby_is_ready_only_once_it_streams_from_a_leader_that_serves() {
-        let mut new = beside();
-        assert!(!new.at(0, true, false), "it has never streamed");
-        assert!(!new.at(100, true, false));
-        assert!(new.at(101, true, true));
-        assert!(new.at(102, true, false), "a stream may break");
-        assert!(new.at(111, true, false));
-        assert!(!new.at(112, true, false), "for ten seconds");
-        assert!(new.at(113, true, true));
+        let mut new = observed_standby();
+        assert!(!new.ready_at(0, true, false), "it has never streamed");
+        assert!(!new.ready_at(100, true, false));
+        assert!(new.ready_at(101, true, true));
+        assert!(new.ready_at(102, true, false), "a stream may break");
+        assert!(new.ready_at(111, true, false));
+        assert!(!new.ready_at(112, true, false), "the grace period is over");
+        assert!(new.ready_at(113, true, true));
     }
 
     #[test]
     fn k7_a_standby_that_never_gets_to_its_leaders_timeline_is_not_ready() {
-        let mut there = beside();
-        assert!(there.at(0, true, true));
-        if let RecordView::Known { record, .. } = &mut there.view.record {
+        let mut member = observed_standby();
+        assert!(member.ready_at(0, true, true));
+        if let RecordView::Known { record, .. } = &mut member.view.record {
             record.timeline = Timeline(2);
         }
-        assert!(there.at(1, true, true), "it is about to follow");
-        assert!(!there.at(11, true, true));
+        assert!(member.ready_at(1, true, true), "it is about to follow");
+        assert!(!member.ready_at(11, true, true));
     }
 
     #[test]
-    fn k7_an_election_changes_nobodys_readiness() {
-        let mut there = beside();
-        assert!(there.at(0, true, true));
+    fn k7_an_election_does_not_change_readiness() {
+        let mut member = observed_standby();
+        assert!(member.ready_at(0, true, true));
         for second in 1..100 {
-            assert!(there.at(second, false, false), "without a leader that serves, second {second}");
+            assert!(member.ready_at(second, false, false), "without a leader that serves, second {second}");
         }
-        assert!(there.at(100, true, false), "a new leader has only begun");
-        assert!(there.at(109, true, false));
-        assert!(beside().at(0, false, false), "a standby that starts without a leader serves readers");
+        assert!(member.ready_at(100, true, false), "a new leader has only begun");
+        assert!(member.ready_at(109, true, false));
+        assert!(
+            observed_standby().ready_at(0, false, false),
+            "a standby that starts without a leader serves readers"
+        );
     }
 
     #[test]
     fn k7_a_primary_is_ready_when_it_is_open_and_recorded() {
-        let ready = |record, postgres| readiness(&view(record, postgres), false).is_ready();
-        assert!(ready(record(Some(0)), primary(Gate::Open)));
-        assert!(!ready(record(Some(0)), primary(Gate::Closed)));
-        assert!(!ready(record(Some(1)), primary(Gate::Open)));
-        assert!(ready(unknown(), primary(Gate::Open)), "the API server alone stops nobody");
-        let mut reborn = view(record(Some(0)), primary(Gate::Open));
-        reborn.boot = Boot(2);
-        assert!(!readiness(&reborn, false).is_ready(), "recorded in another life");
+        assert!(ready(Some(0), primary(Gate::Open)));
+        assert!(!ready(Some(0), primary(Gate::Closed)));
+        assert!(!ready(Some(1), primary(Gate::Open)));
+        assert!(ready_without_api_server(primary(Gate::Open)));
+        let mut restarted = view(Some(0), primary(Gate::Open));
+        restarted.boot = Boot(2);
+        assert!(!readiness(&restarted, false).is_ready(), "recorded in another life");
     }
 
     #[test]
     fn k7_recovery_and_cloning_are_not_ready() {
         for postgres in [Postgres::Starting, Postgres::Absent, Postgres::Busy { with: "clone".into() }] {
-            assert!(!readiness(&view(record(Some(1)), postgres), false).is_ready());
+            assert!(!ready(Some(1), postgres));
         }
     }
 }

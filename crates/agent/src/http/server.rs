@@ -1,7 +1,7 @@
-//! The HTTP server over a [`StatusHandle`].
+//! Serves `/readyz`, `/status` and `/metrics` from a [`StatusHandle`].
 //!
-//! Any pod may connect. `/status` shows positions and decisions, so it answers only callers in the pod itself, which
-//! includes `kubectl port-forward` and `kubectl exec`.
+//! Any pod may connect. `/status` shows WAL positions and decisions, so it answers only callers inside the
+//! pod, which includes `kubectl port-forward` and `kubectl exec`.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,12 +17,13 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// Limit for idle connections, and separately for busy ones: enough for the kubelet, monitoring and a few people.
-const CONNECTIONS: usize = 64;
+/// The limit for idle connections, and separately for busy ones. It is enough for the kubelet, monitoring and
+/// a few users.
+const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, status: StatusHandle) -> Infallible {
-    listener::http::serve(listener, router(status), CONNECTIONS).await
+    listener::http::serve(listener, router(status), MAX_CONNECTIONS).await
 }
 
 fn router(status: StatusHandle) -> Router {
@@ -69,29 +70,33 @@ mod tests {
     use axum::extract::Request;
     use tower::ServiceExt as _;
 
-    async fn asked(from: &str, path: &str) -> (StatusCode, String) {
+    async fn get_from(from: &str, path: &str) -> (StatusCode, String) {
         let from = ConnectInfo::<SocketAddr>(from.parse().unwrap());
         let request = Request::get(path).extension(from).body(Body::empty()).unwrap();
-        let answer = router(StatusHandle::new()).oneshot(request).await.unwrap();
+        let answer = router(StatusHandle::default()).oneshot(request).await.unwrap();
         let code = answer.status();
         let body = to_bytes(answer.into_body(), 1 << 20).await.unwrap();
         (code, String::from_utf8(body.to_vec()).unwrap())
     }
 
     #[tokio::test]
-    async fn decisions_and_positions_are_told_in_the_pod_alone() {
+    async fn status_is_served_only_inside_the_pod() {
         for from in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
-            assert_eq!(asked(from, "/status").await.0, StatusCode::OK, "{from}");
+            assert_eq!(get_from(from, "/status").await.0, StatusCode::OK, "{from}");
         }
         for from in ["10.0.0.7:1", "[fd00::7]:1", "[::ffff:10.0.0.7]:1"] {
-            let (code, told) = asked(from, "/status").await;
+            let (code, body) = get_from(from, "/status").await;
             assert_eq!(code, StatusCode::FORBIDDEN, "{from}");
             assert!(
-                told.contains("kubectl port-forward pod/POD 8008") && !told.contains("decisions"),
-                "{told}"
+                body.contains("kubectl port-forward pod/POD 8008") && !body.contains("decisions"),
+                "{body}"
             );
-            assert_eq!(asked(from, "/metrics").await.0, StatusCode::OK);
-            assert_eq!(asked(from, "/readyz").await.0, StatusCode::SERVICE_UNAVAILABLE, "open, and starting");
+            assert_eq!(get_from(from, "/metrics").await.0, StatusCode::OK);
+            assert_eq!(
+                get_from(from, "/readyz").await.0,
+                StatusCode::SERVICE_UNAVAILABLE,
+                "open, and starting"
+            );
         }
     }
 }

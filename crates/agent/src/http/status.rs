@@ -1,7 +1,7 @@
-//! The last view and the last decisions, as the driver published them.
+//! The last view and the last decisions of the driver (the agent's main loop), for `/status` and `/readyz`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::{Decision, Instant, Reason, View};
@@ -14,25 +14,23 @@ use super::missing_stream::MissingStream;
 use super::readiness::{Readiness, known_record, readiness};
 use crate::clock;
 
-/// Decisions that `/status` shows.
-const KEPT: usize = 20;
+const MAX_DECISIONS: usize = 20;
 
 /// If the last view is older than this, the driver hangs and the member is not ready.
-const STALE: Duration = Duration::from_secs(10);
+const MAX_VIEW_AGE: Duration = Duration::from_secs(10);
 
 /// A decision in `/status`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ShownDecision {
-    /// When it was made first, wall clock, for people.
-    pub first: jiff::Timestamp,
-    /// When it was made last.
-    pub last: jiff::Timestamp,
-    /// How often it was made in a row.
-    pub times: u64,
-    pub actions: Value,
-    /// Why, with the newest numbers.
-    pub because: Vec<Reason>,
+struct ShownDecision {
+    /// The wall-clock times at which the driver first and last made this decision.
+    first: jiff::Timestamp,
+    last: jiff::Timestamp,
+    /// How often the driver made this decision in a row.
+    times: u64,
+    actions: Value,
+    /// The reasons, with the numbers of the last repetition.
+    because: Vec<Reason>,
 }
 
 #[derive(Debug, Default)]
@@ -45,26 +43,19 @@ struct ShownState {
     identity_refused: bool,
 }
 
-/// The state that the driver publishes for people. Cheap to clone.
-#[derive(Debug, Clone)]
+/// The state that the driver publishes for users. It starts as not ready and is cheap to clone.
+#[derive(Debug, Clone, Default)]
 pub struct StatusHandle {
     shown: Arc<Mutex<ShownState>>,
     metrics: AgentMetrics,
 }
 
-impl Default for StatusHandle {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl StatusHandle {
-    /// Starts as not ready.
-    pub fn new() -> Self {
-        Self { shown: Arc::default(), metrics: AgentMetrics::new() }
+    fn lock(&self) -> MutexGuard<'_, ShownState> {
+        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be called at every turn of the driver's loop, with its view and its decision.
+    /// The driver calls this in every iteration of its loop.
     pub fn publish(&self, view: &View, decision: &Decision) {
         self.metrics.observe(view);
         self.metrics.count_decision(!decision.actions.is_empty());
@@ -72,7 +63,7 @@ impl StatusHandle {
         let actions = serde_json::to_value(&decision.actions).unwrap_or_default();
         let because = decision.because.clone();
         let now = jiff::Timestamp::now();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.lock();
         shown.streaming.observe(&view, known_record(&view), clock::now());
         shown.view = Some((clock::now(), view));
         match shown.decisions.back_mut() {
@@ -89,45 +80,42 @@ impl StatusHandle {
                     actions,
                     because,
                 });
-                let surplus = shown.decisions.len().saturating_sub(KEPT);
+                let surplus = shown.decisions.len().saturating_sub(MAX_DECISIONS);
                 shown.decisions.drain(..surplus);
             }
         }
     }
 
-    /// Stores what a user should know, as of the last inspection.
     pub fn set_findings(&self, findings: &Findings) {
         self.metrics.observe_findings(findings);
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.findings.clone_from(findings);
+        self.lock().findings.clone_from(findings);
     }
 
-    /// Sets the progress of an act that takes long, such as `cloning: 3.2 of 41 GiB`.
+    /// Sets the progress of a long action, such as `cloning: 3.2 of 41 GiB`.
     pub fn set_progress(&self, progress: Option<String>) {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner).progress = progress;
+        self.lock().progress = progress;
     }
 
     /// Notes whether the API server refuses this pod's identity (K11).
     pub fn identity_refused(&self, refused: bool) {
         self.metrics.identity_refused(refused);
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner).identity_refused = refused;
+        self.lock().identity_refused = refused;
     }
 
-    /// Counters that the driver and its adapters feed.
     pub fn metrics(&self) -> &AgentMetrics {
         &self.metrics
     }
 
-    /// Whether the kubelet may send clients here (K7).
+    /// The answer to the kubelet's readiness probe (K7).
     pub fn readiness(&self) -> Readiness {
         let (view, stream_is_missing) = {
-            let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+            let shown = self.lock();
             (shown.view.clone(), shown.streaming.is_missing(clock::now()))
         };
         match view {
             None => Readiness::NotReady { why: "the agent is starting".to_owned() },
-            Some((at, _)) if clock::now().since(at) > STALE => {
-                Readiness::NotReady { why: "the agent's driver stands still".to_owned() }
+            Some((at, _)) if clock::now().since(at) > MAX_VIEW_AGE => {
+                Readiness::NotReady { why: "the agent's main loop hangs".to_owned() }
             }
             Some((_, view)) => readiness(&view, stream_is_missing),
         }
@@ -135,14 +123,13 @@ impl StatusHandle {
 
     /// This pod's name, once the driver has published a view.
     pub fn pod(&self) -> Option<String> {
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.view.as_ref().map(|(_, view)| view.member.name.0.clone())
+        self.lock().view.as_ref().map(|(_, view)| view.member.name.0.clone())
     }
 
-    /// Everything, for `/status`.
+    /// The JSON document that `/status` serves.
     pub fn document(&self) -> Value {
         let readiness = self.readiness();
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let shown = self.lock();
         let mut document = json!({
             "version": env!("CARGO_PKG_VERSION"),
             "ready": readiness.is_ready(),

@@ -1,7 +1,8 @@
-//! Incoming connections: once a peer has proved membership, receives its announcements or answers its question.
+//! Incoming connections: once a peer has proved membership, receives its announcements or answers its
+//! question.
 //!
-//! Any pod may connect. When there are too many connections, those that have not proved membership are closed, never
-//! that of a member.
+//! Any pod may connect. When there are too many connections, those that have not proved membership are
+//! closed. They never evict a member's connection.
 
 use std::io;
 use std::sync::Arc;
@@ -17,20 +18,19 @@ use wire::{Answer, Question};
 use super::{Shared, message::Message, trust::trust_changed};
 use crate::clock;
 
-/// Connections that have not proved membership yet; each costs a handshake.
-const STRANGERS: usize = 64;
-/// Connections that have proved membership: a cluster has at most 16 members, and a member that restarts has an old
-/// connection for a while.
-const MEMBERS: usize = 64;
-/// Timeout of the entire handshake.
-const HANDSHAKE: Duration = Duration::from_secs(2);
-/// A peer sends five messages a second. After this much silence its connection is closed.
-const IDLE: Duration = Duration::from_secs(5);
-/// Timeout for sending an answer.
-const WRITE: Duration = Duration::from_secs(1);
+/// The limit for connections that have not proved membership yet. Each costs a TLS handshake.
+const MAX_UNAUTHENTICATED: usize = 64;
+/// The limit for connections that have proved membership. A cluster has at most 16 members, and the old
+/// connection of a restarted member stays open for a while.
+const MAX_AUTHENTICATED: usize = 64;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A peer sends five messages per second, so this much silence means that the connection is dead.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn accept_connections(listener: TcpListener, shared: Arc<Shared>) {
-    let (strangers, members) = (ConnectionLimit::new(STRANGERS), ConnectionLimit::new(MEMBERS));
+    let (strangers, members) =
+        (ConnectionLimit::new(MAX_UNAUTHENTICATED), ConnectionLimit::new(MAX_AUTHENTICATED));
     let mut connection = 0;
     loop {
         let (stream, from) = listener::accept(&listener).await;
@@ -38,14 +38,15 @@ pub(super) async fn accept_connections(listener: TcpListener, shared: Arc<Shared
         let (slot, members, shared) = (strangers.take_slot(), members.clone(), Arc::clone(&shared));
         tokio::spawn(async move {
             tokio::select! {
-                // If the handshake has just ended, the connection is a member's and stays.
+                // Poll the connection first: if its handshake has just finished, it belongs to a member and
+                // stays.
                 biased;
                 ended = serve_connection(connection, stream, &slot, &members, &shared) => {
                     if let Err(error) = ended {
                         tracing::debug!(%from, error = telemetry::report(&error), "a peer's connection ended");
                     }
                 }
-                () = slot.evicted() => tracing::debug!(%from, "a connection made room for a newer one"),
+                () = slot.evicted() => tracing::debug!(%from, "evicted the oldest connection"),
             }
         });
     }
@@ -64,24 +65,24 @@ async fn serve_connection(
         return Err(io::Error::other("no certificates yet"));
     };
     let acceptor = TlsAcceptor::from(Arc::clone(&trusted.server));
-    let mut stream = timeout(HANDSHAKE, acceptor.accept(stream)).await??;
+    let mut stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
     slot.move_to(members);
     let mut buffer = Vec::new();
-    let listen = async {
+    let receive = async {
         let mut first = true;
         loop {
-            let frame = timeout(IDLE, wire::frame::read(&mut stream, &mut buffer)).await??;
+            let frame = timeout(IDLE_TIMEOUT, wire::frame::read(&mut stream, &mut buffer)).await??;
             if std::mem::take(&mut first)
                 && let Some(question) = Question::from_frame(frame)
             {
                 return send_answer(&mut stream, question, shared).await;
             }
-            let said: Message = serde_json::from_slice(frame)?;
-            let name = said.announcement.member.name.clone();
+            let message: Message = serde_json::from_slice(frame)?;
+            let name = message.announcement.member.name.clone();
             let is_news = {
                 let mut table = shared.table();
-                let is_news = table.receive(connection, said.announcement, clock::now());
-                table.receive_notes(connection, &name, said.notes);
+                let is_news = table.receive(connection, message.announcement, clock::now());
+                table.receive_notes(connection, &name, message.notes);
                 is_news
             };
             if is_news {
@@ -90,7 +91,7 @@ async fn serve_connection(
         }
     };
     tokio::select! {
-        ended = listen => ended,
+        ended = receive => ended,
         () = trust_changed(&mut trust, &trusted) => Ok(()),
     }
 }
@@ -102,8 +103,8 @@ async fn send_answer(
     shared: &Shared,
 ) -> io::Result<()> {
     let Question::LostRecord = question;
-    let frame = wire::frame::encode(&Answer { kept: shared.kept.fresh(clock::now()) })?;
-    timeout(WRITE, async {
+    let frame = wire::frame::encode(&Answer { kept: shared.lost_record.fresh(clock::now()) })?;
+    timeout(WRITE_TIMEOUT, async {
         to.write_all(&frame).await?;
         to.shutdown().await
     })

@@ -1,15 +1,15 @@
-//! What this member answers when the operator asks about a lost record (§2).
+//! This member's answer when the operator asks about a lost record, that is, a deleted Lease (§2).
 //!
-//! An answer expires at the driver's next turn, or after a short time, because a hanging driver's answer may be out of
-//! date.
+//! The driver (the agent's main loop) replaces the answer in every iteration. The answer also expires after a
+//! short time, because the last answer of a hanging driver may be out of date.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::{Instant, Kept};
 
-/// How old an answer may be. A driver that works replaces it many times meanwhile.
-const FRESH: Duration = Duration::from_secs(2);
+/// A working driver replaces the answer many times within this time.
+const MAX_AGE: Duration = Duration::from_secs(2);
 
 /// The answer, and when it was decided.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl LostRecordAnswer {
 
     pub(super) fn fresh(&self, now: Instant) -> Option<Kept> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        known.filter(|(_, at)| now.since(*at) <= FRESH).map(|(kept, _)| kept)
+        known.filter(|(_, at)| now.since(*at) <= MAX_AGE).map(|(kept, _)| kept)
     }
 }
 
@@ -32,7 +32,7 @@ mod tests {
     use ha::{Incarnation, MemberId, MemberName};
 
     #[test]
-    fn an_answer_is_the_newest_turns_and_ages() {
+    fn only_the_newest_answer_is_given_and_it_expires() {
         let member = MemberId { name: MemberName("pg-0".into()), incarnation: Incarnation(1) };
         let kept = Kept {
             member,
@@ -42,17 +42,13 @@ mod tests {
             older_life: false,
             sealed_below: None,
         };
-        let (keeping, began) = (LostRecordAnswer::default(), Instant(5_000_000_000));
-        assert_eq!(keeping.fresh(began), None);
-        keeping.set(Some(kept.clone()), began);
-        assert_eq!(keeping.fresh(began.after(FRESH)), Some(kept.clone()));
-        assert_eq!(keeping.fresh(began.after(FRESH + Duration::from_nanos(1))), None);
-        keeping.set(Some(kept), began);
-        keeping.set(None, began.after(Duration::from_millis(1)));
-        assert_eq!(
-            keeping.fresh(began.after(Duration::from_millis(2))),
-            None,
-            "what was true before is not answered"
-        );
+        let (answer, began) = (LostRecordAnswer::default(), Instant(5_000_000_000));
+        assert_eq!(answer.fresh(began), None);
+        answer.set(Some(kept.clone()), began);
+        assert_eq!(answer.fresh(began.after(MAX_AGE)), Some(kept.clone()));
+        assert_eq!(answer.fresh(began.after(MAX_AGE + Duration::from_nanos(1))), None);
+        answer.set(Some(kept), began);
+        answer.set(None, began.after(Duration::from_millis(1)));
+        assert_eq!(answer.fresh(began.after(Duration::from_millis(2))), None, "the answer was withdrawn");
     }
 }

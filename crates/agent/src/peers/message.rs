@@ -1,5 +1,5 @@
-//! The message between agents: the protocol's announcement, and notes that only people need. An agent of another
-//! version omits or ignores fields that it does not know.
+//! The message between agents: the protocol's announcement, and notes that only users need. An agent of
+//! another version omits or ignores fields that it does not know.
 
 use ha::Announcement;
 use serde::{Deserialize, Serialize};

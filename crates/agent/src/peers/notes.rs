@@ -9,16 +9,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Notes {
-    /// Diverged WAL that it keeps aside (§4 step 10).
+    /// Diverged WAL that the member keeps aside (§4 step 10).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_wal: Vec<api::KeptWal>,
-    /// What keeps it from serving, in a sentence.
+    /// One sentence that says why the member cannot serve clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// It has been unready for a minute or longer, and its replay, rewind or clone advances.
+    /// The member has been unready for at least a minute, but its replay, rewind or clone makes progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// The leader only: each Secret whose password does not log in, why, and what to do.
+    /// The leader only: a message that names each Secret whose password fails to log in, the cause and the
+    /// fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_differ: Option<String>,
     /// The leader only: the last segment that every repository has (B3).

@@ -1,4 +1,4 @@
-//! One task for each peer: connects, sends announcements, and connects again.
+//! One task for each peer: connects, sends announcements, and reconnects.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,32 +17,32 @@ use tokio_rustls::TlsConnector;
 use super::{Shared, message::Message, trust::trust_changed};
 use crate::clock;
 
-const CONNECT: Duration = Duration::from_millis(500);
-const HANDSHAKE: Duration = Duration::from_secs(1);
-const WRITE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
-/// Never returns; aborted when the peer is gone or moved.
-pub(super) async fn talk_to(name: MemberName, address: IpAddr, shared: Arc<Shared>) {
+/// Never returns. The task is aborted when the peer is removed or gets a new address.
+pub(super) async fn announce_to(name: MemberName, address: IpAddr, shared: Arc<Shared>) {
     let mut back_off = BACK_OFF_MIN;
-    let mut told = false;
+    let mut error_logged = false;
     loop {
-        let mut spoke = false;
-        let ended = announce_until_closed(&name, address, &shared, &mut spoke).await;
-        if spoke {
+        let mut has_sent = false;
+        let ended = announce_until_closed(&name, address, &shared, &mut has_sent).await;
+        if has_sent {
             back_off = BACK_OFF_MIN;
-            told = false;
+            error_logged = false;
         }
         match ended {
             Ok(()) => continue,
-            Err(error) if !told => {
-                told = true;
+            Err(error) if !error_logged => {
+                error_logged = true;
                 tracing::info!(peer = %name, %address, error = telemetry::report(&error), "cannot send to a peer");
             }
             Err(_) => {}
         }
-        if !spoke {
+        if !has_sent {
             let jitter = rand::random_range(0.8..1.2);
             tokio::time::sleep(back_off.mul_f64(jitter)).await;
             back_off = (back_off * 2).min(BACK_OFF_MAX);
@@ -50,12 +50,13 @@ pub(super) async fn talk_to(name: MemberName, address: IpAddr, shared: Arc<Share
     }
 }
 
-/// Sends announcements until the connection ends. `Ok` means that changed certificates require a new connection.
+/// Sends announcements until the connection ends. `Ok` means that changed certificates require a new
+/// connection.
 async fn announce_until_closed(
     name: &MemberName,
     address: IpAddr,
     shared: &Shared,
-    spoke: &mut bool,
+    has_sent: &mut bool,
 ) -> io::Result<()> {
     let mut trust = shared.trust.subscribe();
     let trusted = match trust.wait_for(Option::is_some).await {
@@ -69,17 +70,17 @@ async fn announce_until_closed(
     let host = api::names::member_host(&options.cluster, &options.namespace, &name.0);
     let host = ServerName::try_from(host).map_err(io::Error::other)?;
     let connector = TlsConnector::from(Arc::clone(&trusted.client));
-    let stream = timeout(HANDSHAKE, connector.connect(host, stream)).await??;
-    let (mut listen, mut speak) = tokio::io::split(stream);
+    let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(host, stream)).await??;
+    let (mut reader, mut writer) = tokio::io::split(stream);
     tracing::debug!(peer = %name, %address, "connected to a peer");
 
-    let mut said = shared.said.subscribe();
-    let mut beat = tokio::time::interval(HEARTBEAT);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The other end never sends anything here, so this read only reports the end of the connection, earlier than a
-    // failed write would.
+    let mut latest = shared.own_announcement.subscribe();
+    let mut heartbeat = tokio::time::interval(HEARTBEAT);
+    heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The peer never sends anything on this connection. This read only detects that the connection has
+    // closed, which it does earlier than a failed write would.
     let mut nothing = [0; 16];
-    let ended = listen.read(&mut nothing);
+    let ended = reader.read(&mut nothing);
     tokio::pin!(ended);
     loop {
         tokio::select! {
@@ -87,10 +88,10 @@ async fn announce_until_closed(
                 return Err(ended.map_or_else(|error| error, |_| io::ErrorKind::ConnectionReset.into()));
             }
             () = trust_changed(&mut trust, &trusted) => return Ok(()),
-            changed = said.changed() => changed.map_err(io::Error::other)?,
-            _ = beat.tick() => {}
+            changed = latest.changed() => changed.map_err(io::Error::other)?,
+            _ = heartbeat.tick() => {}
         }
-        let announcement = said.borrow_and_update().clone();
+        let announcement = latest.borrow_and_update().clone();
         let Some(announcement) = announcement else { continue };
         let frame = {
             let echoes = shared.table().echoes();
@@ -98,15 +99,16 @@ async fn announce_until_closed(
             let notes = shared.notes.lock().unwrap_or_else(PoisonError::into_inner).clone();
             wire::frame::encode(&Message { announcement, notes })?
         };
-        timeout(WRITE, async {
-            speak.write_all(&frame).await?;
-            speak.flush().await
+        timeout(WRITE_TIMEOUT, async {
+            writer.write_all(&frame).await?;
+            writer.flush().await
         })
         .await??;
-        *spoke = true;
+        *has_sent = true;
     }
 }
 
+/// Connects to a peer. Marks the peer as dead if both its agent and its supervisor refuse the connection.
 async fn dial(name: &MemberName, address: IpAddr, shared: &Shared) -> io::Result<TcpStream> {
     let since = clock::now();
     let dialled = connect(SocketAddr::new(address, shared.options.port)).await;
@@ -127,7 +129,7 @@ async fn dial(name: &MemberName, address: IpAddr, shared: &Shared) -> io::Result
 }
 
 async fn connect(to: SocketAddr) -> io::Result<TcpStream> {
-    timeout(CONNECT, TcpStream::connect(to)).await?
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await?
 }
 
 /// Disables Nagle's algorithm, and sets keepalives that detect a dead network within seconds.

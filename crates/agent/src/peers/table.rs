@@ -1,7 +1,8 @@
-//! The last announcement of every member, and what it proves.
+//! The last announcement of every peer, and when that peer last confirmed hearing this member.
 //!
-//! An announcement from the same boot counts only if it is newer. One from another boot counts only if it arrives over
-//! a newer connection, because a frozen process that resumes sends over its old connection.
+//! A boot is one run of a member's supervisor. An announcement from the same boot is accepted only if it is
+//! newer. An announcement from another boot is accepted only if it arrives over a newer connection, because a
+//! frozen process that resumes sends over its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,37 +15,36 @@ use super::notes::Notes;
 /// Maximum number of names in the table. It limits memory and is far above any cluster's size.
 const MAX_MEMBERS: usize = 128;
 
-/// A member that does not belong to the cluster any more is forgotten after this much silence.
-const FORGET: Duration = Duration::from_secs(10);
+/// A member that was removed from the cluster is forgotten after this much silence.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct PeerTable {
     member: MemberName,
     boot: Boot,
-    entries: BTreeMap<MemberName, Entry>,
+    entries: BTreeMap<MemberName, PeerEntry>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct PeerEntry {
     peer: Peer,
     notes: Notes,
     connection: u64,
 }
 
-/// The part of an announcement whose changes matter. Omits the fields that the channel fills in, and the flush
-/// position, which changes all the time.
-fn without_positions(announcement: &Announcement) -> Announcement {
-    Announcement { flushed: None, ..without_sending(announcement.clone()) }
-}
-
-/// The announcement without what the channel fills in.
-pub(super) fn without_sending(announcement: Announcement) -> Announcement {
+/// Clears the fields that the channel fills in when it sends the announcement.
+pub(super) fn without_send_fields(announcement: Announcement) -> Announcement {
     Announcement { sent_at: Instant(0), echoes: BTreeMap::new(), ..announcement }
 }
 
-/// Whether the announcements differ in a field that matters.
+/// Compares announcements without the fields that change all the time: those that the channel fills in, and
+/// the flush position.
 pub(super) fn differs(before: &Announcement, after: &Announcement) -> bool {
-    without_positions(before) != without_positions(after)
+    let stable = |announcement: &Announcement| Announcement {
+        flushed: None,
+        ..without_send_fields(announcement.clone())
+    };
+    stable(before) != stable(after)
 }
 
 impl PeerTable {
@@ -52,49 +52,50 @@ impl PeerTable {
         Self { member, boot, entries: BTreeMap::new() }
     }
 
-    /// Stores an announcement. Connections are numbered in the order of their acceptance. Returns whether the change
-    /// should wake the driver.
-    pub(super) fn receive(&mut self, connection: u64, said: Announcement, now: Instant) -> bool {
-        let name = said.member.name.clone();
+    /// Stores an announcement. Connections are numbered in the order in which they were accepted. Returns
+    /// whether the change should wake the agent's main loop.
+    pub(super) fn receive(&mut self, connection: u64, received: Announcement, now: Instant) -> bool {
+        let name = received.member.name.clone();
         if name == self.member {
             return false;
         }
-        let echo = said.echoes.get(&self.member).filter(|echo| echo.boot == self.boot);
+        let echo = received.echoes.get(&self.member).filter(|echo| echo.boot == self.boot);
         let echoed = echo.map(|echo| echo.sent_at).filter(|sent_at| *sent_at <= now);
         let Some(entry) = self.entries.get_mut(&name) else {
             if self.entries.len() < MAX_MEMBERS {
-                let peer = Peer { announcement: said, heard_at: now, confirmed_at: echoed, refused: false };
-                self.entries.insert(name, Entry { peer, notes: Notes::default(), connection });
+                let peer =
+                    Peer { announcement: received, heard_at: now, confirmed_at: echoed, refused: false };
+                self.entries.insert(name, PeerEntry { peer, notes: Notes::default(), connection });
                 return true;
             }
             return false;
         };
         let known = &entry.peer.announcement;
-        let same_boot = known.boot == said.boot;
-        if same_boot && said.sent_at <= known.sent_at || !same_boot && connection <= entry.connection {
+        let same_boot = known.boot == received.boot;
+        if same_boot && received.sent_at <= known.sent_at || !same_boot && connection <= entry.connection {
             return false;
         }
-        let is_news = entry.peer.refused || differs(known, &said);
+        let is_news = entry.peer.refused || differs(known, &received);
         let confirmed_at = if same_boot { echoed.max(entry.peer.confirmed_at) } else { echoed };
-        entry.peer = Peer { announcement: said, heard_at: now, confirmed_at, refused: false };
+        entry.peer = Peer { announcement: received, heard_at: now, confirmed_at, refused: false };
         entry.connection = connection.max(entry.connection);
         is_news
     }
 
-    /// Stores notes if they arrived over the member's current connection. They never wake the driver, because no
-    /// decision depends on them.
+    /// Stores notes if they arrived over the member's current connection. Notes never wake the main loop,
+    /// because no decision depends on them.
     pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: Notes) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.connection == connection) {
             entry.notes = notes;
         }
     }
 
-    /// The last notes of every member.
     pub(super) fn notes(&self) -> BTreeMap<MemberName, Notes> {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.notes.clone())).collect()
     }
 
-    /// Notes that the member refused a connection and a probe that began at `since`. Returns whether that is new.
+    /// Marks a peer that refused a connection attempt that began at `since`, unless the peer was heard after
+    /// that. Returns whether the mark is new.
     pub(super) fn mark_refused(&mut self, name: &MemberName, since: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(name) else { return false };
         if entry.peer.refused || entry.peer.heard_at >= since {
@@ -107,7 +108,7 @@ impl PeerTable {
     /// Forgets silent members that do not belong to the cluster any more.
     pub(super) fn forget_former_peers(&mut self, peers: &BTreeMap<MemberName, IpAddr>, now: Instant) {
         self.entries
-            .retain(|name, entry| peers.contains_key(name) || now.since(entry.peer.heard_at) < FORGET);
+            .retain(|name, entry| peers.contains_key(name) || now.since(entry.peer.heard_at) < FORGET_AFTER);
     }
 
     pub(super) fn heard(&self) -> BTreeMap<MemberName, Peer> {
@@ -124,44 +125,17 @@ impl PeerTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ha::{Condition, Epoch, Incarnation, Lsn, MemberId};
+    use crate::driver::fixtures;
+    use ha::Lsn;
 
     fn name(text: &str) -> MemberName {
         MemberName(text.to_owned())
     }
 
-    fn words(boot: u64, sent_at: u64) -> Announcement {
-        Announcement {
-            member: MemberId { name: name("pg-1"), incarnation: Incarnation(1) },
-            pod_uid: "u".into(),
-            boot: Boot(boot),
-            address: "10.0.0.1".into(),
-            sent_at: Instant(sent_at),
-            record_epoch: Epoch(1),
-            record_generation: 0,
-            condition: Condition::Standby,
-            leads: None,
-            promotes: None,
-            promotion_moved_at: None,
-            backlog: false,
-            timeline: None,
-            sealed_below: Epoch(0),
-            report: None,
-            suspects: None,
-            released: false,
-            terminating: false,
-            streams_from: None,
-            flushed: None,
-            rewind_source: false,
-            wal_begins: None,
-            echoes: BTreeMap::new(),
-            pending_restart: None,
-            observed_generation: None,
-            parameters_refused: None,
-            version: None,
-            certificates: None,
-            older_life: false,
-        }
+    /// An announcement of `pg-1`.
+    fn announcement_of(boot: u64, sent_at: u64) -> Announcement {
+        let (_, peer) = fixtures::peer(1, |_| {});
+        Announcement { boot: Boot(boot), sent_at: Instant(sent_at), released: false, ..peer.announcement }
     }
 
     fn table() -> PeerTable {
@@ -169,25 +143,25 @@ mod tests {
     }
 
     #[test]
-    fn older_words_of_one_boot_are_dropped_and_repetition_is_no_news() {
+    fn older_announcements_are_dropped_and_repetitions_do_not_wake_the_driver() {
         let mut table = table();
-        assert!(table.receive(1, words(1, 10), Instant(100)));
-        assert!(!table.receive(1, words(1, 20), Instant(110)), "the same again");
-        let moved = Announcement { flushed: Some(Lsn(5)), ..words(1, 25) };
+        assert!(table.receive(1, announcement_of(1, 10), Instant(100)));
+        assert!(!table.receive(1, announcement_of(1, 20), Instant(110)), "the same again");
+        let moved = Announcement { flushed: Some(Lsn(5)), ..announcement_of(1, 25) };
         assert!(!table.receive(1, moved, Instant(115)), "a position is no news");
-        let late = Announcement { released: true, ..words(1, 15) };
+        let late = Announcement { released: true, ..announcement_of(1, 15) };
         assert!(!table.receive(1, late, Instant(120)));
         assert!(!table.heard()[&name("pg-1")].announcement.released);
-        let new = Announcement { released: true, ..words(1, 30) };
+        let new = Announcement { released: true, ..announcement_of(1, 30) };
         assert!(table.receive(1, new, Instant(130)));
     }
 
     #[test]
     fn an_older_process_of_the_same_name_does_not_come_back_over_its_old_connection() {
         let mut table = table();
-        assert!(table.receive(1, words(1, 10), Instant(100)));
-        assert!(table.receive(2, words(2, 3), Instant(110)), "a new boot, whatever its clock");
-        assert!(!table.receive(1, words(1, 500), Instant(120)));
+        assert!(table.receive(1, announcement_of(1, 10), Instant(100)));
+        assert!(table.receive(2, announcement_of(2, 3), Instant(110)), "a new boot, whatever its clock");
+        assert!(!table.receive(1, announcement_of(1, 500), Instant(120)));
         let kept = |bytes| Notes {
             diverged_wal: vec![api::KeptWal { path: "kept".into(), bytes }],
             ..Notes::default()
@@ -199,38 +173,38 @@ mod tests {
     }
 
     #[test]
-    fn only_echoes_of_this_boot_and_of_the_past_confirm_and_they_never_go_back() {
+    fn only_past_echoes_of_this_boot_advance_the_confirmation() {
         let mut table = table();
         let echo = |sent_at: u64, boot: u64, echoed: u64| {
             let echo = Echo { boot: Boot(boot), sent_at: Instant(echoed) };
-            Announcement { echoes: [(name("pg-0"), echo)].into(), ..words(1, sent_at) }
+            Announcement { echoes: [(name("pg-0"), echo)].into(), ..announcement_of(1, sent_at) }
         };
         let confirmed = |table: &PeerTable| table.heard()[&name("pg-1")].confirmed_at;
         table.receive(1, echo(1, 6, 90), Instant(100));
-        assert_eq!(confirmed(&table), None, "another boot's");
+        assert_eq!(confirmed(&table), None, "the echo is for another boot");
         table.receive(1, echo(2, 7, 90), Instant(101));
         assert_eq!(confirmed(&table), Some(Instant(90)));
         table.receive(1, echo(3, 7, 80), Instant(102));
         assert_eq!(confirmed(&table), Some(Instant(90)));
         table.receive(1, echo(4, 7, 5000), Instant(103));
-        assert_eq!(confirmed(&table), Some(Instant(90)), "nobody confirms the future");
+        assert_eq!(confirmed(&table), Some(Instant(90)), "an echo from the future is ignored");
     }
 
     #[test]
-    fn refusal_counts_only_after_the_last_words() {
+    fn a_refused_connection_counts_only_after_the_last_announcement() {
         let mut table = table();
-        table.receive(1, words(1, 10), Instant(100));
+        table.receive(1, announcement_of(1, 10), Instant(100));
         assert!(!table.mark_refused(&name("pg-1"), Instant(99)));
         assert!(table.mark_refused(&name("pg-1"), Instant(101)));
-        assert!(!table.mark_refused(&name("pg-1"), Instant(102)), "said already");
-        assert!(table.receive(1, words(1, 11), Instant(103)), "it is back");
+        assert!(!table.mark_refused(&name("pg-1"), Instant(102)), "it is marked already");
+        assert!(table.receive(1, announcement_of(1, 11), Instant(103)), "it is back");
         assert!(!table.heard()[&name("pg-1")].refused);
     }
 
     #[test]
-    fn nobody_speaks_for_this_member() {
+    fn announcements_in_the_own_name_are_ignored() {
         let mut table = PeerTable::new(name("pg-1"), Boot(7));
-        assert!(!table.receive(1, words(1, 10), Instant(100)));
+        assert!(!table.receive(1, announcement_of(1, 10), Instant(100)));
         assert!(table.heard().is_empty());
     }
 }

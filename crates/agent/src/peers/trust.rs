@@ -1,4 +1,4 @@
-//! The certificate that this member shows, and the authorities that it trusts. Both are replaced together (K10).
+//! This member's peer certificate and the authorities that it trusts. Both are replaced together (K10).
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub enum TrustError {
 pub(super) struct Trust {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// Fingerprint of the bundle. It is checked for each message sent or received.
+    /// The fingerprint of the CA bundle. Open connections are closed when it changes.
     authorities: Fingerprint,
     certificate: String,
 }
@@ -45,19 +45,19 @@ impl Trust {
     }
 
     /// Whether authorities and certificate are unchanged.
-    pub(super) fn same(&self, other: &Self) -> bool {
-        self.trusts_the_same(other) && self.certificate == other.certificate
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        self.has_same_authorities(other) && self.certificate == other.certificate
     }
 
     /// Whether the authorities are unchanged, so that open connections stay valid.
-    pub(super) fn trusts_the_same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_authorities(&self, other: &Self) -> bool {
         self.authorities == other.authorities
     }
 }
 
 /// Resolves when the trusted authorities have changed.
 pub(super) async fn trust_changed(trust: &mut watch::Receiver<Option<Arc<Trust>>>, since: &Trust) {
-    let other = |now: &Option<Arc<Trust>>| now.as_ref().is_some_and(|now| !now.trusts_the_same(since));
+    let other = |now: &Option<Arc<Trust>>| now.as_ref().is_some_and(|now| !now.has_same_authorities(since));
     if trust.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
     }

@@ -1,7 +1,7 @@
-//! Proof that the driver's main loop still runs.
+//! Tracks whether the agent's main loop (the driver) still runs.
 //!
-//! If the driver hangs while the rest of the agent works, PostgreSQL must not be kept alive. So the heartbeat is sent
-//! only while the last touch is younger than the bound.
+//! A hanging driver cannot fence, so the supervisor must kill PostgreSQL even if the rest of the agent works.
+//! The agent therefore sends heartbeats only while the driver has recently called [`LoopProgress::touch`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,46 +11,36 @@ use ha::Instant;
 
 use crate::clock;
 
-/// The longest time allowed between two touches. With the supervisor's 2 s added, it stays within the protocol's limit
-/// for the default `fence` of 3 s (I15).
-pub const STALL: Duration = Duration::from_secs(3);
+/// The longest time allowed between two touches. Together with the supervisor's heartbeat timeout of 2 s,
+/// this meets the protocol's limit of `fence` + 2 s for the default `fence` of 3 s (I15).
+const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Touched by the driver at every turn of its loop; cheap to clone.
+/// The time of the driver's last loop iteration. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LoopProgress {
     last: Arc<AtomicU64>,
-    bound: Arc<AtomicU64>,
+    stall_timeout: Duration,
 }
 
 impl Default for LoopProgress {
     fn default() -> Self {
-        Self::new(STALL)
+        Self::new(DEFAULT_STALL_TIMEOUT)
     }
 }
 
 impl LoopProgress {
     /// Creation counts as the first touch.
-    pub fn new(bound: Duration) -> Self {
-        let this = Self { last: Arc::default(), bound: Arc::default() };
-        this.set_bound(bound);
-        this.touch();
-        this
+    pub fn new(stall_timeout: Duration) -> Self {
+        Self { last: Arc::new(AtomicU64::new(clock::now().0)), stall_timeout }
     }
 
-    /// To be called at every turn of the driver's loop.
+    /// The driver calls this in every iteration of its loop.
     pub fn touch(&self) {
         self.last.store(clock::now().0, Ordering::Relaxed);
     }
 
-    /// Changes the time limit, for example to the user's `fence`.
-    pub fn set_bound(&self, bound: Duration) {
-        self.bound.store(u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    /// Whether the driver hangs.
     pub fn stalled(&self) -> bool {
-        let since = clock::now().since(Instant(self.last.load(Ordering::Relaxed)));
-        since > Duration::from_nanos(self.bound.load(Ordering::Relaxed))
+        clock::now().since(Instant(self.last.load(Ordering::Relaxed))) > self.stall_timeout
     }
 }
 

@@ -5,18 +5,16 @@ use crate::control::Exit;
 /// The state that the supervisor last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PostmasterState {
-    /// No process of Postgres is there.
+    /// No PostgreSQL process runs.
     Gone {
         /// How the last postmaster of this supervisor ended.
         last: Option<Exit>,
     },
-    /// A postmaster runs.
     Running {
-        /// Its process id.
         pid: u32,
     },
-    /// The postmaster has exited or is being killed. Its child processes may still run, because they can outlive
-    /// it (P7).
+    /// The postmaster has exited or is being killed. Its child processes may still run, because they can
+    /// outlive it (P7).
     Ending {
         /// How the postmaster ended, if it has ended already.
         last: Option<Exit>,
@@ -24,7 +22,6 @@ pub enum PostmasterState {
 }
 
 impl PostmasterState {
-    /// Whether no process of Postgres is there.
     pub fn is_gone(&self) -> bool {
         matches!(self, Self::Gone { .. })
     }

@@ -13,45 +13,43 @@ use tokio::time::MissedTickBehavior;
 use super::loop_progress::LoopProgress;
 use super::state::PostmasterState;
 use crate::clock;
-use crate::control::{BEAT, MAX_PACKET, ToAgent, ToSupervisor};
+use crate::control::{HEARTBEAT_INTERVAL, MAX_PACKET, ToAgent, ToSupervisor};
 
-/// How long the supervisor may take for its first packet.
-const HELLO_BOUND: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// There is no supervisor to talk to.
+/// The agent cannot talk to its supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Standard input is not a control channel: only the supervisor may start this mode.
+    /// Only the supervisor may start `matriarch-agent run`.
     #[error("standard input is not the supervisor's control channel")]
     Open(#[source] io::Error),
-    /// The channel broke before the first message.
     #[error("cannot read from the supervisor")]
     Read(#[source] io::Error),
-    /// A packet cannot be parsed.
     #[error("a message of the supervisor cannot be read")]
     Parse(#[source] serde_json::Error),
-    /// Another packet came first, or none.
     #[error("the supervisor did not send its first message")]
     NoHello,
 }
 
-/// The state that the supervisor reports, for its readers in this process.
+/// Publishes what the supervisor reports to the other tasks of the agent.
 pub(super) struct StateSenders {
     pub(super) state: watch::Sender<PostmasterState>,
     pub(super) start_errors: watch::Sender<String>,
-    pub(super) refused: watch::Sender<(u64, String)>,
+    pub(super) refused: watch::Sender<String>,
     pub(super) terminating: watch::Sender<bool>,
     pub(super) lock: watch::Sender<bool>,
     pub(super) killed: watch::Sender<u64>,
 }
 
 pub(super) struct SupervisorLink {
-    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file when the other side is gone.
+    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file when the other side is
+    /// gone.
     socket: Arc<UnixDatagram>,
     buffer: Vec<u8>,
 }
 
-/// Takes the channel from file descriptor 0 and leaves `/dev/null` there, for our own children.
+/// Takes the channel from file descriptor 0 and puts `/dev/null` there, so that child processes do not
+/// inherit the channel.
 pub(super) fn from_standard_input() -> Result<OwnedFd, LinkError> {
     let take = || {
         let stdin = io::stdin();
@@ -70,7 +68,7 @@ impl SupervisorLink {
         let socket = UnixDatagram::from_std(socket).map_err(LinkError::Open)?;
         let mut link = Self { socket: Arc::new(socket), buffer: vec![0; MAX_PACKET] };
         let hello =
-            tokio::time::timeout(HELLO_BOUND, link.read()).await.map_err(|_| LinkError::NoHello)??;
+            tokio::time::timeout(HELLO_TIMEOUT, link.read()).await.map_err(|_| LinkError::NoHello)??;
         Ok((link, hello))
     }
 
@@ -82,17 +80,17 @@ impl SupervisorLink {
         serde_json::from_slice(self.buffer.get(..length).unwrap_or_default()).map_err(LinkError::Parse)
     }
 
-    /// Returns when the supervisor is gone.
+    /// Applies the supervisor's messages and sends heartbeats, until the supervisor is gone.
     pub(super) async fn serve(&mut self, senders: StateSenders, progress: LoopProgress) {
         let to_supervisor = self.sender();
-        let mut beat = tokio::time::interval(BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut seq = 0;
         let mut stalled = false;
         loop {
             tokio::select! {
-                said = self.read() => match said {
-                    Ok(said) => senders.apply(said),
+                received = self.read() => match received {
+                    Ok(message) => senders.apply(message),
                     Err(LinkError::Parse(error)) => {
                         tracing::error!(%error, "a message of the supervisor cannot be read");
                     }
@@ -101,17 +99,18 @@ impl SupervisorLink {
                         return;
                     }
                 },
-                _ = beat.tick() => {
-                    let still = progress.stalled();
-                    if still != stalled {
-                        stalled = still;
-                        tracing::error!(stalled, "the driver hangs, or works again: the heartbeat stops or goes on");
+                _ = heartbeat.tick() => {
+                    let stalled_now = progress.stalled();
+                    if stalled_now != stalled {
+                        stalled = stalled_now;
+                        tracing::error!(stalled, "the main loop stalled or resumed; no heartbeat is sent while it is stalled");
                     }
                     if stalled {
                         continue;
                     }
                     seq += 1;
-                    if let Err(error) = to_supervisor.send(&ToSupervisor::Heartbeat { seq, at: clock::now() }) {
+                    let message = ToSupervisor::Heartbeat { seq, at: clock::now() };
+                    if let Err(error) = to_supervisor.send(&message) {
                         tracing::error!(%error, "the heartbeat cannot be sent");
                     }
                 }
@@ -124,15 +123,19 @@ impl SupervisorLink {
     }
 }
 
-/// Sends packets to the supervisor, at once or not at all. The supervisor always reads, so there is always room.
+/// Sends packets to the supervisor without blocking. The supervisor always reads, so the socket always has
+/// room.
 #[derive(Debug, Clone)]
 pub(super) struct SupervisorSender(Arc<UnixDatagram>);
 
 impl SupervisorSender {
-    pub(super) fn send(&self, wish: &ToSupervisor) -> io::Result<()> {
-        let packet = serde_json::to_vec(wish)?;
+    pub(super) fn send(&self, request: &ToSupervisor) -> io::Result<()> {
+        let packet = serde_json::to_vec(request)?;
         if packet.len() > MAX_PACKET {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "too long for the supervisor"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the message exceeds the packet size limit",
+            ));
         }
         send(&self.0, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?;
         Ok(())
@@ -140,16 +143,13 @@ impl SupervisorSender {
 }
 
 impl StateSenders {
-    fn apply(&self, said: ToAgent) {
-        tracing::debug!(?said, "received a message of the supervisor");
-        match said {
+    fn apply(&self, message: ToAgent) {
+        tracing::debug!(said = ?message, "received a message of the supervisor");
+        match message {
             ToAgent::Hello { .. } => tracing::error!("the supervisor sent its first message twice"),
             ToAgent::LockHeld => drop(self.lock.send_replace(true)),
             ToAgent::Started { pid } => drop(self.state.send_replace(PostmasterState::Running { pid })),
-            ToAgent::Refused { why } => self.refused.send_modify(|(count, last)| {
-                *count += 1;
-                *last = why;
-            }),
+            ToAgent::Refused { why } => drop(self.refused.send_replace(why)),
             ToAgent::Exited { exit, start_errors, .. } => {
                 self.start_errors.send_replace(start_errors);
                 self.state.send_replace(PostmasterState::Ending { last: Some(exit) });

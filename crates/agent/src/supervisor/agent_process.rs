@@ -1,5 +1,5 @@
-//! The agent as a child process: starts it, receives its messages, watches its heartbeat, and delays its restarts
-//! (K8).
+//! The agent as a child process: starts it, receives its messages, watches its heartbeat, and delays its
+//! restarts (K8).
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use ha::{Boot, Instant};
+use ha::Instant;
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, socketpair};
@@ -16,25 +16,20 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use super::child_log::ChildLog;
 use super::restart_backoff::RestartBackoff;
 use crate::clock;
-use crate::control::{MAX_PACKET, SILENCE, ToAgent, ToSupervisor};
+use crate::control::{HEARTBEAT_TIMEOUT, MAX_PACKET, ToAgent, ToSupervisor};
 
-/// The variable that tells the agent its supervisor's boot.
-pub const BOOT_VARIABLE: &str = "MATRIARCH_BOOT";
+/// An agent is killed after this much silence while PostgreSQL does not run. The timeout is long, because the
+/// agent may start slowly on a busy node.
+const IDLE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_PACKETS_PER_ITERATION: usize = 64;
 
-/// After this much silence an agent is killed while PostgreSQL does not run. It is long, because a start may be slow
-/// on a busy node.
-const IDLE_SILENCE: Duration = Duration::from_secs(10);
-/// Packets taken in one turn.
-const MAX_TURN: usize = 64;
-
-/// The agent, running or to be started again.
+/// The agent process, while it runs or waits for its restart.
 #[derive(Debug)]
 pub(super) struct AgentProcess {
     program: PathBuf,
-    boot: Boot,
     running: Option<RunningAgent>,
-    /// When the newest heartbeat of any agent was sent.
-    heard: Instant,
+    /// When the newest heartbeat of any agent process was sent.
+    last_heartbeat: Instant,
     backoff: RestartBackoff,
     buffer: Vec<u8>,
 }
@@ -49,12 +44,11 @@ struct RunningAgent {
 }
 
 impl AgentProcess {
-    pub(super) fn new(program: Option<PathBuf>, boot: Boot) -> Self {
+    pub(super) fn new(program: Option<PathBuf>) -> Self {
         Self {
             program: program.unwrap_or_else(|| "/proc/self/exe".into()),
-            boot,
             running: None,
-            heard: Instant(0),
+            last_heartbeat: Instant(0),
             backoff: RestartBackoff::default(),
             buffer: vec![0; MAX_PACKET],
         }
@@ -64,7 +58,7 @@ impl AgentProcess {
         self.running.as_ref().map(|running| running.pid)
     }
 
-    /// When the agent may be started; `None` while it runs.
+    /// When the agent may be started, or `None` while it runs.
     pub(super) fn start_at(&self) -> Option<Instant> {
         self.running.is_none().then(|| self.backoff.due())
     }
@@ -88,7 +82,6 @@ impl AgentProcess {
         let child = Command::new(&self.program)
             .arg0("matriarch-agent")
             .arg("run")
-            .env(BOOT_VARIABLE, self.boot.to_string())
             .stdin(theirs)
             .stdout(log.stdio()?)
             .stderr(log.stdio()?)
@@ -97,25 +90,24 @@ impl AgentProcess {
         Ok((child.id(), ours))
     }
 
-    /// To be called when the agent was reaped.
+    /// Call this after the agent was reaped.
     pub(super) fn ended(&mut self) {
         let now = clock::now();
         let lasted = self.running.take().map_or(Duration::ZERO, |running| now.since(running.since));
         self.backoff.record_end(lasted, now);
     }
 
-    /// Adds the descriptors that the loop waits for.
-    pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
+    pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         if let Some(running) = self.running.as_ref().filter(|running| !running.closed) {
             fds.push(PollFd::new(&running.socket, PollFlags::IN));
         }
     }
 
-    /// Returns the agent's messages since the last turn. Heartbeats are handled here.
+    /// Returns the agent's pending messages, except for heartbeats, which are handled here.
     pub(super) fn receive(&mut self) -> Vec<Result<ToSupervisor, serde_json::Error>> {
-        let mut said = Vec::new();
-        let Some(running) = &mut self.running else { return said };
-        for _ in 0..MAX_TURN {
+        let mut messages = Vec::new();
+        let Some(running) = &mut self.running else { return messages };
+        for _ in 0..MAX_PACKETS_PER_ITERATION {
             let length = match recv(&running.socket, self.buffer.as_mut_slice(), RecvFlags::DONTWAIT) {
                 Ok((0, _)) => {
                     running.closed = true;
@@ -127,24 +119,26 @@ impl AgentProcess {
             };
             let packet = self.buffer.get(..length).unwrap_or_default();
             match serde_json::from_slice(packet) {
-                // A heartbeat from the future counts as one from now.
-                Ok(ToSupervisor::Heartbeat { at, .. }) => self.heard = self.heard.max(at.min(clock::now())),
+                // A heartbeat with a send time in the future counts as sent now.
+                Ok(ToSupervisor::Heartbeat { at, .. }) => {
+                    self.last_heartbeat = self.last_heartbeat.max(at.min(clock::now()));
+                }
                 other => {
                     if let Ok(ToSupervisor::Start(_)) = other {
-                        self.heard = clock::now();
+                        self.last_heartbeat = clock::now();
                     }
-                    said.push(other);
+                    messages.push(other);
                 }
             }
         }
-        said
+        messages
     }
 
-    /// Sends a message to the agent. An agent that does not read must be restarted, because it would act on an outdated
-    /// state.
-    pub(super) fn send(&self, what: &ToAgent) -> io::Result<()> {
+    /// Sends a message without blocking. If that fails, the caller must restart the agent, which would
+    /// otherwise act on an outdated state.
+    pub(super) fn send(&self, message: &ToAgent) -> io::Result<()> {
         let Some(running) = &self.running else { return Ok(()) };
-        let packet = serde_json::to_vec(what)?;
+        let packet = serde_json::to_vec(message)?;
         match rustix::net::send(&running.socket, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
             // After these errors the agent has ended and will be reaped.
             Ok(_) | Err(Errno::PIPE | Errno::CONNRESET) => Ok(()),
@@ -152,12 +146,14 @@ impl AgentProcess {
         }
     }
 
-    /// When the agent counts as silent. While PostgreSQL runs, that is two seconds after the last heartbeat, even if no
-    /// agent process runs (§5).
-    pub(super) fn silent_at(&self, postgres: bool) -> Option<Instant> {
-        if postgres {
-            return Some(self.heard.after(SILENCE));
+    /// When the agent counts as silent. While PostgreSQL runs, that is two seconds after the last heartbeat,
+    /// even if no agent process runs (§5).
+    pub(super) fn silent_at(&self, postgres_runs: bool) -> Option<Instant> {
+        if postgres_runs {
+            return Some(self.last_heartbeat.after(HEARTBEAT_TIMEOUT));
         }
-        self.running.as_ref().map(|running| self.heard.max(running.since).after(IDLE_SILENCE))
+        self.running
+            .as_ref()
+            .map(|running| self.last_heartbeat.max(running.since).after(IDLE_HEARTBEAT_TIMEOUT))
     }
 }

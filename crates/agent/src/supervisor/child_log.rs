@@ -1,4 +1,4 @@
-//! The log of a child process: reads its pipe at all times, and turns each message into one JSON object.
+//! The log of a child process: keeps draining its pipe, and turns each message into one JSON object.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,22 +13,23 @@ use serde_json::{Value, json};
 use super::output::{Level, Output, timestamp};
 use super::start_errors::StartErrors;
 
-/// Longer lines are cut into several.
+/// Longer lines are split into several.
 const MAX_LINE: usize = 32 * 1024;
-/// Maximum bytes read in one turn, so that a busy log cannot starve the loop.
-const MAX_TURN: usize = 256 * 1024;
-/// Room for a burst (the usual limit for unprivileged processes).
+/// Limits the work of one loop iteration, so that a busy log cannot starve the supervisor.
+const MAX_BYTES_PER_ITERATION: usize = 256 * 1024;
+/// Leaves room for a burst. This is the usual maximum for unprivileged processes.
 const PIPE_SIZE: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogSource {
-    /// Lines of JSON, passed on as they are.
+    /// Lines of JSON, which are forwarded unchanged.
     Agent,
     /// Lines with the prefix of [`postgres::log_line::LINE_PREFIX`].
     Postgres,
 }
 
-/// Both ends of the pipe: the writing one is kept for the next child, so there is never an end of file.
+/// Both ends of the log pipe. The writing end stays open for the next child, so the reader never sees end of
+/// file.
 #[derive(Debug)]
 pub(super) struct ChildLog {
     source: LogSource,
@@ -43,7 +44,7 @@ impl ChildLog {
     pub(super) fn new(source: LogSource) -> io::Result<Self> {
         let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
         rustix::io::ioctl_fionbio(&read, true)?;
-        // A smaller pipe works, too.
+        // The error is ignored, because a smaller pipe works, too.
         let _ = rustix::pipe::fcntl_setpipe_size(&write, PIPE_SIZE);
         Ok(Self {
             source,
@@ -55,7 +56,7 @@ impl ChildLog {
         })
     }
 
-    /// The end for a child's standard output or error.
+    /// The writing end, for a child's standard output or error.
     pub(super) fn stdio(&self) -> io::Result<Stdio> {
         Ok(self.write.try_clone()?.into())
     }
@@ -71,16 +72,15 @@ impl ChildLog {
         self.start_errors.text()
     }
 
-    /// Adds the descriptors that the loop waits for.
-    pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
+    pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         fds.push(PollFd::new(&self.read, PollFlags::IN));
     }
 
-    /// Forwards what is in the pipe.
+    /// Forwards the lines that are in the pipe to `output`.
     pub(super) fn forward(&mut self, output: &mut Output) {
         let mut chunk = [0; 16 * 1024];
         let mut total = 0;
-        while total < MAX_TURN {
+        while total < MAX_BYTES_PER_ITERATION {
             match rustix::io::read(&self.read, &mut chunk) {
                 Ok(0) => break,
                 Ok(length) => {
@@ -91,7 +91,8 @@ impl ChildLog {
                 Err(_) => break,
             }
         }
-        // A message is written at once with all its lines: when the pipe is empty, it is complete.
+        // PostgreSQL writes all lines of a message at once, so the message is complete when the pipe is
+        // empty.
         if self.partial.is_empty() {
             self.end_message(output);
         }
@@ -126,8 +127,8 @@ impl ChildLog {
         self.end_message(output);
         self.message = Some(match parsed {
             LogLine::Message { time, pid, backend, sqlstate, severity, text } => json!({
-                "timestamp": timestamp(read_time(time).unwrap_or_else(jiff::Timestamp::now)),
-                "level": level(severity).word(),
+                "timestamp": timestamp(parse_time(time).unwrap_or_else(jiff::Timestamp::now)),
+                "level": level(severity).as_str(),
                 "logger": "postgres",
                 "severity": severity,
                 "pid": pid,
@@ -137,7 +138,7 @@ impl ChildLog {
             }),
             LogLine::Continuation(text) | LogLine::Other(text) => json!({
                 "timestamp": timestamp(jiff::Timestamp::now()),
-                "level": Level::Info.word(),
+                "level": Level::Info.as_str(),
                 "logger": "postgres",
                 "message": text,
             }),
@@ -151,18 +152,18 @@ impl ChildLog {
     }
 }
 
-/// The agent logs JSON. Only a panic does not.
+/// Forwards a line of the agent. Lines that are not JSON, such as a panic message, are wrapped in JSON.
 fn agent_line(line: &str, output: &mut Output) {
     if line.starts_with('{') {
         output.line(line.as_bytes());
     } else if !line.is_empty() {
-        let words = json!({
+        let wrapped = json!({
             "timestamp": timestamp(jiff::Timestamp::now()),
-            "level": Level::Warn.word(),
+            "level": Level::Warn.as_str(),
             "logger": "agent",
             "message": line,
         });
-        output.line(words.to_string().as_bytes());
+        output.line(wrapped.to_string().as_bytes());
     }
 }
 
@@ -175,8 +176,8 @@ fn level(severity: &str) -> Level {
     }
 }
 
-/// `%n`: seconds since the epoch, with milliseconds.
-fn read_time(text: &str) -> Option<jiff::Timestamp> {
+/// Parses `%n` of `log_line_prefix`: seconds since 1970, with milliseconds.
+fn parse_time(text: &str) -> Option<jiff::Timestamp> {
     let (seconds, millis) = text.split_once('.')?;
     let (seconds, millis): (i64, i64) = (seconds.parse().ok()?, millis.parse().ok()?);
     jiff::Timestamp::from_millisecond(seconds.checked_mul(1000)?.checked_add(millis)?).ok()
@@ -188,8 +189,8 @@ mod tests {
 
     #[test]
     fn the_servers_time_is_read() {
-        let at = read_time("1700000000.123").unwrap();
+        let at = parse_time("1700000000.123").unwrap();
         assert_eq!(timestamp(at), "2023-11-14T22:13:20.123000Z");
-        assert_eq!(read_time("soon"), None);
+        assert_eq!(parse_time("soon"), None);
     }
 }

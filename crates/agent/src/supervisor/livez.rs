@@ -1,8 +1,9 @@
-//! Answers the kubelet's liveness probe (K7). The answer shows that PID 1's loop works, whatever PostgreSQL and the
-//! agent do.
+//! Answers the kubelet's liveness probe. An answer shows only that the supervisor's loop runs, whatever
+//! PostgreSQL and the agent do (K7).
 //!
-//! It shares that loop, so it never blocks, and connections, bytes and time are bounded. Any pod may connect. When
-//! all places are taken, the oldest connection is closed, so that idle ones never delay a probe.
+//! This server runs in that loop, so it never blocks, and it limits connections, bytes and time. Any pod may
+//! connect. At the connection limit the oldest connection is closed, so that idle connections never delay a
+//! probe.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,27 +15,24 @@ use rustix::event::{PollFd, PollFlags};
 use crate::clock;
 
 const MAX_CONNECTIONS: usize = 64;
-/// How many connections one turn of the loop accepts. The others wait for the next turn, because the supervisor has
-/// more to do.
-const MAX_ACCEPTS: usize = 16;
+/// Limits the work of one loop iteration, so that a flood of connections cannot starve the supervisor.
+const MAX_ACCEPTS_PER_ITERATION: usize = 16;
 const MAX_REQUEST: usize = 1024;
-/// The kubelet's own timeout is a second.
-const IDLE: Duration = Duration::from_secs(2);
-/// Between attempts to take the port.
-const BIND_AGAIN: Duration = Duration::from_secs(1);
+/// Longer than the kubelet's probe timeout of one second.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The listener and its connections.
 #[derive(Debug)]
 pub(super) struct Livez {
     address: SocketAddr,
     listener: Option<TcpListener>,
     bind_at: Instant,
-    /// The oldest first.
-    connections: Vec<Connection>,
+    /// Ordered from oldest to newest.
+    connections: Vec<ProbeConnection>,
 }
 
 #[derive(Debug)]
-struct Connection {
+struct ProbeConnection {
     stream: TcpStream,
     since: Instant,
     request: Vec<u8>,
@@ -45,29 +43,29 @@ impl Livez {
         Self { address, listener: None, bind_at: Instant(0), connections: Vec::new() }
     }
 
-    /// Adds the descriptors that the loop waits for.
-    pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
+    pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         fds.extend(self.listener.iter().map(|listener| PollFd::new(listener, PollFlags::IN)));
         fds.extend(self.connections.iter().map(|connection| PollFd::new(&connection.stream, PollFlags::IN)));
     }
 
-    /// Does what can be done without waiting. An error is one of taking the port; it is tried again.
+    /// Accepts connections and answers requests without blocking. Fails only if the port cannot be bound,
+    /// which a later call retries.
     pub(super) fn serve_ready(&mut self) -> std::io::Result<()> {
         let now = clock::now();
         if self.listener.is_none() && now >= self.bind_at {
-            self.bind_at = now.after(BIND_AGAIN);
+            self.bind_at = now.after(BIND_RETRY_INTERVAL);
             self.listener = Some(listener::bind_std(self.address)?);
         }
-        // Whoever has asked by now is answered before newer connections can take its place.
+        // Answer complete requests first, because accepting a connection may evict the oldest one.
         self.connections.retain_mut(|connection| connection.read_and_answer(now));
         let Some(listener) = &self.listener else { return Ok(()) };
-        for _ in 0..MAX_ACCEPTS {
-            // Errors are the connection's own (it ended already), or none waits.
+        for _ in 0..MAX_ACCEPTS_PER_ITERATION {
+            // An error means that no connection is waiting, or that the client has already closed it.
             let Ok((stream, _)) = listener.accept() else { break };
             if stream.set_nonblocking(true).is_err() {
                 continue;
             }
-            let mut connection = Connection { stream, since: now, request: Vec::new() };
+            let mut connection = ProbeConnection { stream, since: now, request: Vec::new() };
             if connection.read_and_answer(now) {
                 if self.connections.len() >= MAX_CONNECTIONS {
                     self.connections.remove(0);
@@ -79,7 +77,8 @@ impl Livez {
     }
 }
 
-impl Connection {
+impl ProbeConnection {
+    /// Returns whether the connection stays open because its request is still incomplete.
     fn read_and_answer(&mut self, now: Instant) -> bool {
         let mut chunk = [0; 256];
         loop {
@@ -87,14 +86,14 @@ impl Connection {
                 Ok(0) => return false,
                 Ok(length) => self.request.extend_from_slice(chunk.get(..length).unwrap_or_default()),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return now.since(self.since) < IDLE;
+                    return now.since(self.since) < REQUEST_TIMEOUT;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(_) => return false,
             }
             if self.request.len() > MAX_REQUEST || self.request.windows(4).any(|end| end == b"\r\n\r\n") {
-                // It fits any socket's buffer; a reader that takes none of it gets nothing.
-                let _ = self.stream.write(answer(&self.request));
+                // The response fits into any socket buffer, so one non-blocking write is enough.
+                let _ = self.stream.write(response_to(&self.request));
                 let _ = self.stream.shutdown(std::net::Shutdown::Write);
                 return false;
             }
@@ -102,9 +101,9 @@ impl Connection {
     }
 }
 
-fn answer(request: &[u8]) -> &'static [u8] {
-    let asked = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    if asked.starts_with(b"GET /livez ") || asked.starts_with(b"HEAD /livez ") {
+fn response_to(request: &[u8]) -> &'static [u8] {
+    let request_line = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
+    if request_line.starts_with(b"GET /livez ") || request_line.starts_with(b"HEAD /livez ") {
         b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 6\r\nConnection: close\r\n\r\nalive\n"
     } else {
         b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"

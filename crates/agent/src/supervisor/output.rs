@@ -1,8 +1,8 @@
-//! The container's standard output: PID 1 alone writes it, without ever waiting.
+//! The container's standard output. Only the supervisor writes to it, and it never blocks.
 //!
-//! If the container runtime stops reading, neither PostgreSQL (whose backends write their log to a pipe) nor the
-//! agent (whose heartbeat would stop) nor PID 1 may stop. Lines that find no room are dropped, and their number is
-//! logged.
+//! The container runtime may stop reading. That must not block PostgreSQL, whose backends log to a pipe, or
+//! the agent, whose heartbeat would stop, or the supervisor. Lines that do not fit into the backlog are
+//! dropped, and their number is logged.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -16,12 +16,11 @@ use serde_json::{Value, json};
 
 use crate::clock;
 
-/// Maximum bytes buffered for the reader.
-const BACKLOG: usize = 1 << 20;
-/// Writes of this size to a pipe that is ready never wait (`PIPE_BUF`).
+const MAX_BACKLOG_BYTES: usize = 1 << 20;
+/// A write of this size to a pipe that polls as writable never blocks (`PIPE_BUF`).
 const CHUNK: usize = 4096;
-/// How long the last lines may take to be read.
-const FLUSH: Duration = Duration::from_millis(500);
+/// How long the supervisor waits at its exit for the last lines to be read.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The level of a line, named as in the agent's own log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +32,7 @@ pub(super) enum Level {
 }
 
 impl Level {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Debug => "DEBUG",
             Self::Info => "INFO",
@@ -54,7 +53,7 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn to_stdout() -> io::Result<Self> {
         let stdout = io::stdout();
-        // A file description of our own can be made non-blocking without affecting others that hold the pipe.
+        // Reopen the pipe, so that making it non-blocking does not affect other processes that hold it.
         let own = rustix::fs::fstat(&stdout)
             .ok()
             .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && !stdout.is_terminal())
@@ -73,7 +72,7 @@ impl Output {
     pub(super) fn log(&mut self, level: Level, message: &str, fields: Value) {
         let mut line = json!({
             "timestamp": timestamp(jiff::Timestamp::now()),
-            "level": level.word(),
+            "level": level.as_str(),
             "logger": "supervisor",
             "message": message,
         });
@@ -85,11 +84,11 @@ impl Output {
 
     /// Queues one line, given without its newline.
     pub(super) fn line(&mut self, line: &[u8]) {
-        if self.backlog.len() + line.len() >= BACKLOG {
+        if self.backlog.len() + line.len() >= MAX_BACKLOG_BYTES {
             self.dropped += 1;
             return;
         }
-        if self.dropped > 0 && self.backlog.len() < BACKLOG / 2 {
+        if self.dropped > 0 && self.backlog.len() < MAX_BACKLOG_BYTES / 2 {
             let dropped = std::mem::take(&mut self.dropped);
             self.log(
                 Level::Warn,
@@ -102,26 +101,24 @@ impl Output {
     }
 
     /// Polls for room to write. `poll` also reports a closed reading end without being asked.
-    pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
+    pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         let room = if self.backlog.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
         fds.push(PollFd::new(&self.to, room));
     }
 
-    /// Whether nobody can ever read this again: the reading end of the pipe is closed everywhere. A reader that is
-    /// slow or has stopped for a while still holds it.
+    /// Whether the reading end of the pipe is closed in every process. A reader that is merely slow or paused
+    /// still holds it open.
     pub(super) fn is_abandoned(&self) -> bool {
         let mut fds = [PollFd::new(&self.to, PollFlags::empty())];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        matches!(poll(&mut fds, Some(&now)), Ok(1))
+        matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1))
             && fds.iter().all(|fd| fd.revents().contains(PollFlags::ERR))
     }
 
-    /// Writes as much as fits now.
+    /// Writes as much of the backlog as is possible without blocking.
     pub(super) fn write_ready(&mut self) {
         while !self.backlog.is_empty() {
             let mut fds = [PollFd::new(&self.to, PollFlags::OUT)];
-            let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-            if !matches!(poll(&mut fds, Some(&now)), Ok(1)) {
+            if !matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1)) {
                 return;
             }
             let front = self.backlog.as_slices().0;
@@ -130,7 +127,7 @@ impl Output {
                 Ok(written) => drop(self.backlog.drain(..written)),
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => return,
-                // The reader is gone for good.
+                // The reader has closed the pipe.
                 Err(_) => {
                     self.backlog.clear();
                     return;
@@ -139,9 +136,9 @@ impl Output {
         }
     }
 
-    /// Waits a moment until the reader has taken everything.
+    /// Writes the rest of the backlog, for at most [`FLUSH_TIMEOUT`].
     pub(super) fn finish(&mut self) {
-        let until = clock::now().after(FLUSH);
+        let until = clock::now().after(FLUSH_TIMEOUT);
         loop {
             self.write_ready();
             if self.backlog.is_empty() || clock::now() >= until {

@@ -1,4 +1,4 @@
-//! The processes of PostgreSQL: started and killed on demand.
+//! Starts PostgreSQL and kills all its processes on request.
 //!
 //! When a postmaster ends, its backends keep running until they notice. So the supervisor kills them all, and
 //! PostgreSQL counts as gone only when no process is left (P7).
@@ -13,54 +13,43 @@ use postgres::environment::server_environment;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child_log::ChildLog;
-use super::processes::{self, ProcessOrigin, Processes, Roots, ServerMark};
+use super::processes::{self, ProcessOrigin, ProcessTable, RootPids, ServerMark};
 use crate::clock;
 use crate::control::{PostmasterSignal, StartCommand};
 
-/// Interval between two searches for processes to kill.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Consecutive searches that must find nothing, because one search can miss a process that forks meanwhile.
-const CLEAN_LOOKS: u32 = 2;
+const SCAN_INTERVAL: Duration = Duration::from_millis(5);
+/// How many consecutive scans must find nothing. A single scan can miss a process that forks meanwhile.
+const REQUIRED_EMPTY_SCANS: u32 = 2;
 
-/// The state of all processes of PostgreSQL.
 #[derive(Debug)]
 pub(super) enum PostgresProcesses {
-    /// None.
     Gone,
-    /// A postmaster, and what it started.
-    Running {
-        /// The postmaster.
-        pid: i32,
-    },
-    /// All are being killed.
+    Running { pid: i32 },
     Ending(PendingKill),
 }
 
 /// The state while all processes are being killed.
 #[derive(Debug)]
 pub(super) struct PendingKill {
-    /// The postmaster until it is reaped.
+    /// The postmaster's PID, until it is reaped.
     postmaster: Option<i32>,
     /// Also kill the agent and its tools.
     with_agent: bool,
     since: Instant,
-    look_at: Instant,
-    clean: u32,
+    scan_at: Instant,
+    empty_scans: u32,
     killed: usize,
 }
 
-/// What a search for processes to kill has found.
+/// The result of one scan for processes to kill.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum KillStatus {
-    /// Nothing was due.
     NotDue,
-    /// Some are left.
+    /// This many processes are still alive.
     Left(usize),
-    /// Nothing is left.
     AllGone {
-        /// How long it took.
         took: Duration,
-        /// Signals sent.
+        /// The number of signals sent.
         killed: usize,
     },
 }
@@ -70,7 +59,11 @@ impl PostgresProcesses {
         matches!(self, Self::Gone)
     }
 
-    /// The postmaster, as long as it was not reaped.
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self, Self::Running { .. })
+    }
+
+    /// The postmaster's PID, until it is reaped.
     pub(super) fn pid(&self) -> Option<i32> {
         match self {
             Self::Gone => None,
@@ -84,15 +77,14 @@ impl PostgresProcesses {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
 
-    /// When the next search is due.
+    /// When the next scan for processes to kill is due.
     pub(super) fn due(&self) -> Option<Instant> {
         match self {
-            Self::Ending(ending) => Some(ending.look_at),
+            Self::Ending(ending) => Some(ending.scan_at),
             _ => None,
         }
     }
 
-    /// Starts a postmaster.
     pub(super) fn start(&mut self, command: &StartCommand, log: &ChildLog) -> io::Result<u32> {
         let child = Command::new(&command.program)
             .args(&command.args)
@@ -109,16 +101,16 @@ impl PostgresProcesses {
         Ok(pid)
     }
 
-    /// Begins to kill all processes; `with_agent`: also the agent and its tools. Repeated calls can only add the
-    /// agent.
+    /// Begins to kill all PostgreSQL processes and, if `with_agent` is set, the agent and its tools. Calling
+    /// this again during a kill can only add the agent.
     pub(super) fn kill_all(&mut self, with_agent: bool) {
         let now = clock::now();
         match self {
             Self::Ending(ending) => {
                 if with_agent && !ending.with_agent {
                     ending.with_agent = true;
-                    ending.look_at = now;
-                    ending.clean = 0;
+                    ending.scan_at = now;
+                    ending.empty_scans = 0;
                 }
             }
             Self::Gone | Self::Running { .. } => {
@@ -127,15 +119,15 @@ impl PostgresProcesses {
                     postmaster,
                     with_agent,
                     since: now,
-                    look_at: now,
-                    clean: 0,
+                    scan_at: now,
+                    empty_scans: 0,
                     killed: 0,
                 });
             }
         }
     }
 
-    /// To be called when the postmaster was reaped: kills the processes that it has left.
+    /// Call this after the postmaster was reaped. Begins to kill its remaining children.
     pub(super) fn postmaster_ended(&mut self) {
         self.kill_all(false);
         if let Self::Ending(ending) = self {
@@ -143,7 +135,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// Searches and kills, if it is due.
+    /// If a scan is due, kills the processes that it finds.
     pub(super) fn continue_kill(
         &mut self,
         supervisor: i32,
@@ -152,26 +144,26 @@ impl PostgresProcesses {
     ) -> io::Result<KillStatus> {
         let Self::Ending(ending) = self else { return Ok(KillStatus::NotDue) };
         let now = clock::now();
-        if now < ending.look_at {
+        if now < ending.scan_at {
             return Ok(KillStatus::NotDue);
         }
-        ending.look_at = now.after(LOOK_AGAIN);
-        let roots = Roots { supervisor, agent, postmaster: ending.postmaster };
+        ending.scan_at = now.after(SCAN_INTERVAL);
+        let roots = RootPids { supervisor, agent, postmaster: ending.postmaster };
         let mut origins = vec![ProcessOrigin::Postmaster, ProcessOrigin::Orphan];
         if ending.with_agent {
             origins.push(ProcessOrigin::Agent);
         }
-        let all = Processes::list()?;
+        let all = ProcessTable::list()?;
         let targets = all.select(roots, mark, &origins);
         let unclear = all.select(roots, None, &[ProcessOrigin::Unclear]).len();
         ending.killed += kill_each(&targets)?;
         let left = targets.len() + unclear + usize::from(ending.postmaster.is_some());
         if left > 0 {
-            ending.clean = 0;
+            ending.empty_scans = 0;
             return Ok(KillStatus::Left(left));
         }
-        ending.clean += 1;
-        if ending.clean < CLEAN_LOOKS {
+        ending.empty_scans += 1;
+        if ending.empty_scans < REQUIRED_EMPTY_SCANS {
             return Ok(KillStatus::NotDue);
         }
         let (took, killed) = (now.since(ending.since), ending.killed);
@@ -179,7 +171,7 @@ impl PostgresProcesses {
         Ok(KillStatus::AllGone { took, killed })
     }
 
-    /// Signals the postmaster alone.
+    /// Signals only the postmaster, not its children.
     pub(super) fn signal(&self, signal: PostmasterSignal) -> io::Result<()> {
         let Self::Running { pid } = self else { return Ok(()) };
         let Some(pid) = Pid::from_raw(*pid) else { return Ok(()) };
@@ -192,11 +184,11 @@ impl PostgresProcesses {
     }
 }
 
-/// Kills the processes that a dead agent has left (a clone or rewind half done), but none of a running postmaster.
-/// Returns whether there were any.
+/// Kills the processes that a dead agent has left, such as an unfinished clone or rewind, but not those of a
+/// running postmaster. Returns whether there were any.
 pub(super) fn sweep_orphans(supervisor: i32, postmaster: Option<i32>) -> io::Result<bool> {
-    let roots = Roots { supervisor, agent: None, postmaster };
-    let orphans = Processes::list()?.select(roots, None, &[ProcessOrigin::Orphan]);
+    let roots = RootPids { supervisor, agent: None, postmaster };
+    let orphans = ProcessTable::list()?.select(roots, None, &[ProcessOrigin::Orphan]);
     kill_each(&orphans)?;
     Ok(!orphans.is_empty())
 }

@@ -1,8 +1,8 @@
-//! Which processes run in this container, where they come from, and which belong to PostgreSQL.
+//! Lists the processes in this container and finds those that belong to PostgreSQL.
 //!
-//! Each backend calls setsid, so no process group or session contains them all; their ancestry identifies them. A
-//! process started from outside (`kubectl exec`) belongs to PostgreSQL if it has both PostgreSQL's binary and its
-//! working directory.
+//! Each backend calls setsid, so no process group or session contains them all. They are identified by their
+//! ancestors instead. A process started from outside (`kubectl exec`) belongs to PostgreSQL if it has both
+//! PostgreSQL's binary and its working directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,38 +19,39 @@ pub(super) struct ProcessStat {
     parent: i32,
     /// Start time in ticks since the kernel's boot. Together with the PID it identifies the process.
     started: u64,
-    /// A zombie: it does nothing any more.
+    /// Whether the process is a zombie.
     ended: bool,
 }
 
 /// All processes that this one can see.
 #[derive(Debug, Default)]
-pub(super) struct Processes(BTreeMap<i32, ProcessStat>);
+pub(super) struct ProcessTable(BTreeMap<i32, ProcessStat>);
 
 /// Where a process comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProcessOrigin {
-    /// The agent or a tool of it.
+    /// The agent or a descendant.
     Agent,
     /// The postmaster or a descendant.
     Postmaster,
-    /// An orphan of either, which the supervisor has inherited.
+    /// An orphan of the agent or the postmaster, which the supervisor has inherited.
     Orphan,
     /// Started from outside, such as by `kubectl exec`.
     Outside,
-    /// Its parent ended while `/proc` was being read.
+    /// An ancestor exited while `/proc` was being read.
     Unclear,
 }
 
-/// The roots of the tree.
+/// The processes from which the others descend.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Roots {
+pub(super) struct RootPids {
     pub(super) supervisor: i32,
     pub(super) agent: Option<i32>,
     pub(super) postmaster: Option<i32>,
 }
 
-/// PostgreSQL's binary and directory, by device and inode. An outside process with *both* belongs to PostgreSQL.
+/// PostgreSQL's binary and directory, by device and inode. An outside process with *both* belongs to
+/// PostgreSQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServerMark {
     program: (u64, u64),
@@ -74,21 +75,21 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-impl Processes {
+impl ProcessTable {
     /// Reads `/proc`. Processes that end meanwhile are left out.
     pub(super) fn list() -> io::Result<Self> {
         let mut all = BTreeMap::new();
         for entry in fs::read_dir("/proc")? {
             let name = entry?.file_name();
             let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-            if let Some(process) = read(pid) {
+            if let Some(process) = read_stat(pid) {
                 all.insert(pid, process);
             }
         }
         Ok(Self(all))
     }
 
-    fn origin(&self, pid: i32, roots: Roots) -> ProcessOrigin {
+    fn origin(&self, pid: i32, roots: RootPids) -> ProcessOrigin {
         let mut at = pid;
         for _ in 0..=self.0.len() {
             if Some(at) == roots.agent {
@@ -109,11 +110,11 @@ impl Processes {
         ProcessOrigin::Unclear
     }
 
-    /// The running processes of these origins, and those from outside that `mark` shows to be PostgreSQL's; never the
-    /// supervisor.
+    /// Returns the live processes with one of these origins, and the outside processes that match `mark`.
+    /// Never returns the supervisor.
     pub(super) fn select(
         &self,
-        roots: Roots,
+        roots: RootPids,
         mark: Option<ServerMark>,
         origins: &[ProcessOrigin],
     ) -> Vec<(i32, ProcessStat)> {
@@ -138,7 +139,7 @@ pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {
         Ok(pidfd) => {
-            if read(pid).is_none_or(|now| now.started != process.started) {
+            if read_stat(pid).is_none_or(|now| now.started != process.started) {
                 return Ok(());
             }
             pidfd_send_signal(pidfd, Signal::KILL)
@@ -152,12 +153,12 @@ pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     }
 }
 
-fn read(pid: i32) -> Option<ProcessStat> {
-    parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+fn read_stat(pid: i32) -> Option<ProcessStat> {
+    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// The name in parentheses may hold anything, parentheses too.
-fn parse(stat: &str) -> Option<ProcessStat> {
+/// Parses `/proc/PID/stat`. The process name in parentheses may contain any character, including parentheses.
+fn parse_stat(stat: &str) -> Option<ProcessStat> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ');
     let ended = matches!(fields.next()?, "Z" | "X" | "x");
@@ -177,22 +178,22 @@ mod tests {
     #[test]
     fn a_name_cannot_forge_fields() {
         let stat = "42 (a) S 1 (x) R 7 42 42 0 -1 4194304 1 0 0 0 5 6 0 0 20 0 1 0 98765 1000 2 3";
-        assert_eq!(parse(stat), Some(ProcessStat { parent: 7, started: 98765, ended: false }));
-        assert_eq!(parse("42 (x"), None);
+        assert_eq!(parse_stat(stat), Some(ProcessStat { parent: 7, started: 98765, ended: false }));
+        assert_eq!(parse_stat("42 (x"), None);
     }
 
     #[test]
     fn this_process_is_listed_as_it_is() {
-        let all = Processes::list().unwrap();
+        let all = ProcessTable::list().unwrap();
         let me = i32::try_from(std::process::id()).unwrap();
         let parent = i32::try_from(std::os::unix::process::parent_id()).unwrap();
         assert_eq!(all.0[&me].parent, parent);
     }
 
-    /// Backends, whatever their session, and orphans belong to PostgreSQL. The agent's tools, outside processes and the
-    /// supervisor do not (§5).
+    /// Backends, whatever their session, and orphans belong to PostgreSQL. The agent's tools, outside
+    /// processes and the supervisor do not (§5).
     #[test]
-    fn ancestry_tells_what_is_postgres() {
+    fn processes_are_selected_by_their_ancestors() {
         let tree = [
             (1, 0), // supervisor
             (2, 1), // agent
@@ -205,8 +206,8 @@ mod tests {
             (9, 0), // kubectl exec
             (10, 99),
         ];
-        let all = Processes(tree.into_iter().map(|(pid, parent)| (pid, process(parent))).collect());
-        let roots = Roots { supervisor: 1, agent: Some(2), postmaster: Some(4) };
+        let all = ProcessTable(tree.into_iter().map(|(pid, parent)| (pid, process(parent))).collect());
+        let roots = RootPids { supervisor: 1, agent: Some(2), postmaster: Some(4) };
         let pids = |origins: &[ProcessOrigin]| -> Vec<i32> {
             all.select(roots, None, origins).into_iter().map(|(pid, _)| pid).collect()
         };

@@ -1,38 +1,36 @@
-//! How soon an agent that ended is started again.
+//! Decides how soon an agent that has exited is restarted.
 //!
-//! A killed agent must restart well before the supervisor kills PostgreSQL for its silence (§5). An agent in a crash
-//! loop sends a heartbeat at each start but cannot fence, so it must not keep PostgreSQL alive (I15). The pause
-//! therefore grows only after runs that were too short to fence, and it grows beyond the silence limit, up to
-//! [`LONGEST`].
+//! A killed agent must restart well before the supervisor kills PostgreSQL for missing heartbeats (§5). But
+//! an agent in a crash loop sends a heartbeat at each start without being able to fence, and must not keep
+//! PostgreSQL alive that way (I15). So the pause grows only after runs that were too short to fence, and it
+//! grows beyond the heartbeat timeout, up to [`MAX_PAUSE`].
 
 use std::time::Duration;
 
 use ha::Instant;
 
 /// The first restart is immediate. This is the pause before the second.
-const FIRST: Duration = Duration::from_millis(200);
-/// The longest pause.
-pub(super) const LONGEST: Duration = Duration::from_secs(5);
-/// An agent that ran for this long has not failed at its start, and had time to fence within the default `fence`.
-const SETTLED: Duration = Duration::from_secs(3);
+const INITIAL_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// An agent that ran for this long started successfully, and had time to fence within the default `fence`.
+const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
-/// When the agent may be started again.
 #[derive(Debug, Default)]
 pub(super) struct RestartBackoff {
-    /// Runs in a row that were too short, or could not start.
+    /// The number of consecutive runs that were too short or failed to start.
     failures: u32,
     due: Instant,
 }
 
 impl RestartBackoff {
-    /// Notes that a run of this length has ended; zero if the agent could not be started.
+    /// Records the end of a run. `lasted` is zero if the agent could not be started.
     pub(super) fn record_end(&mut self, lasted: Duration, now: Instant) {
-        if lasted >= SETTLED {
+        if lasted >= HEALTHY_RUN {
             self.failures = 0;
         }
         let pause = match self.failures {
             0 => Duration::ZERO,
-            n => FIRST.saturating_mul(1 << (n - 1).min(10)).min(LONGEST),
+            n => INITIAL_PAUSE.saturating_mul(1 << (n - 1).min(10)).min(MAX_PAUSE),
         };
         self.failures = self.failures.saturating_add(1);
         self.due = now.after(pause);
@@ -47,13 +45,13 @@ impl RestartBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::SILENCE;
+    use crate::control::HEARTBEAT_TIMEOUT;
 
-    /// The pauses after `lives` runs, each of length `lasted`.
-    fn pauses(lasted: Duration, lives: usize) -> Vec<Duration> {
+    /// The pauses after `runs` runs, each of length `lasted`.
+    fn pauses(lasted: Duration, runs: usize) -> Vec<Duration> {
         let mut backoff = RestartBackoff::default();
         let now = Instant(7);
-        (0..lives)
+        (0..runs)
             .map(|_| {
                 backoff.record_end(lasted, now);
                 backoff.due().since(now)
@@ -62,16 +60,16 @@ mod tests {
     }
 
     #[test]
-    fn who_is_killed_every_few_seconds_is_back_at_once_and_postgres_lives() {
-        assert!(pauses(SETTLED, 20).iter().all(Duration::is_zero));
+    fn an_agent_that_is_killed_every_few_seconds_restarts_immediately() {
+        assert!(pauses(HEALTHY_RUN, 20).iter().all(Duration::is_zero));
     }
 
     #[test]
-    fn who_fails_again_and_again_does_not_keep_postgres_alive() {
+    fn an_agent_in_a_crash_loop_does_not_keep_postgres_alive() {
         let pauses = pauses(Duration::from_millis(2999), 12);
-        assert_eq!(pauses[0], Duration::ZERO, "once is no habit");
-        assert!(pauses[..4].iter().all(|pause| *pause < SILENCE), "{pauses:?}");
-        assert!(pauses[5] > SILENCE, "{pauses:?}");
-        assert_eq!(pauses[11], LONGEST);
+        assert_eq!(pauses[0], Duration::ZERO, "the first restart is immediate");
+        assert!(pauses[..4].iter().all(|pause| *pause < HEARTBEAT_TIMEOUT), "{pauses:?}");
+        assert!(pauses[5] > HEARTBEAT_TIMEOUT, "{pauses:?}");
+        assert_eq!(pauses[11], MAX_PAUSE);
     }
 }

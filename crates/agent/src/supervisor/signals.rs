@@ -1,4 +1,4 @@
-//! Turns signals into readable sockets: the handlers only write a byte.
+//! Makes signals visible to `poll`: each signal handler only writes a byte to a socket.
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
@@ -7,46 +7,44 @@ use rustix::event::{PollFd, PollFlags};
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::low_level::pipe;
 
-/// SIGCHLD, SIGTERM and SIGINT.
+/// The sockets that become readable on SIGCHLD (`child`), and on SIGTERM or SIGINT (`end`).
 #[derive(Debug)]
 pub(super) struct Signals {
     child: UnixStream,
     end: UnixStream,
-    asked: bool,
+    termination_requested: bool,
 }
 
 impl Signals {
     pub(super) fn register() -> io::Result<Self> {
-        let (child, child_in) = pair()?;
-        let (end, end_in) = pair()?;
+        let (child, child_in) = nonblocking_pair()?;
+        let (end, end_in) = nonblocking_pair()?;
         pipe::register(SIGCHLD, child_in)?;
         pipe::register(SIGTERM, end_in.try_clone()?)?;
         pipe::register(SIGINT, end_in)?;
-        Ok(Self { child, end, asked: false })
+        Ok(Self { child, end, termination_requested: false })
     }
 
-    /// Adds the descriptors that the loop waits for.
-    pub(super) fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
+    pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         fds.push(PollFd::new(&self.child, PollFlags::IN));
         fds.push(PollFd::new(&self.end, PollFlags::IN));
     }
 
-    /// Reads the signals that have arrived. To be called *before* reaping, so that no end of a child is missed.
+    /// Reads the signals that have arrived. Call this *before* reaping, so that no exit of a child is missed.
     pub(super) fn drain(&mut self) {
         let mut bytes = [0; 64];
         while matches!(self.child.read(&mut bytes), Ok(1..)) {}
         while matches!(self.end.read(&mut bytes), Ok(1..)) {
-            self.asked = true;
+            self.termination_requested = true;
         }
     }
 
-    /// Whether the pod was asked to end.
-    pub(super) fn terminate(&self) -> bool {
-        self.asked
+    pub(super) fn termination_requested(&self) -> bool {
+        self.termination_requested
     }
 }
 
-fn pair() -> io::Result<(UnixStream, UnixStream)> {
+fn nonblocking_pair() -> io::Result<(UnixStream, UnixStream)> {
     let (read, write) = UnixStream::pair()?;
     read.set_nonblocking(true)?;
     write.set_nonblocking(true)?;

@@ -1,21 +1,20 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
-//! Only the log shows why a server exited before it accepted connections, so the agent receives these lines with the
-//! exit. Only lines of the postmaster and the startup process are kept, and only until connections are accepted, so
-//! they contain no client input.
+//! Only the log shows why a server exited before it accepted connections, so the agent receives these lines
+//! with the exit. Only lines of the postmaster and the startup process are kept, and only until connections
+//! are accepted, so they contain no client input.
 
 use std::collections::VecDeque;
 
 use postgres::log_line::LogLine;
 
-/// Lines that are kept; the last ones name the cause.
-const LINES: usize = 6;
-/// Characters of one line that are kept.
-const LENGTH: usize = 300;
-/// The processes that a server consists of before it accepts connections.
-const STARTING: [&str; 2] = ["postmaster", "startup"];
-/// What the postmaster logs when it accepts connections, of a standby too.
-const ACCEPTS: &str = "database system is ready to accept";
+/// Only the last lines are kept, because they name the cause.
+const MAX_LINES: usize = 6;
+const MAX_LINE_CHARS: usize = 300;
+/// The only backend types that run before the server accepts connections.
+const STARTUP_BACKENDS: [&str; 2] = ["postmaster", "startup"];
+/// The start of the message that a primary or standby logs when it accepts connections.
+const READY_MESSAGE: &str = "database system is ready to accept";
 /// The SQLSTATE of messages that are not errors.
 const SUCCESS: &str = "00000";
 
@@ -27,7 +26,7 @@ pub(super) struct StartErrors {
 }
 
 impl StartErrors {
-    /// A postmaster is about to start.
+    /// Call this before a postmaster starts.
     pub(super) fn begin(&mut self) {
         *self = Self { lines: VecDeque::new(), starting: true };
     }
@@ -37,19 +36,20 @@ impl StartErrors {
             return;
         }
         match line {
-            LogLine::Message { text, .. } if text.starts_with(ACCEPTS) => *self = Self::default(),
+            LogLine::Message { text, .. } if text.starts_with(READY_MESSAGE) => *self = Self::default(),
             LogLine::Message { backend, sqlstate, severity, text, .. } => {
-                if STARTING.contains(backend) && *sqlstate != SUCCESS && *severity != "WARNING" {
+                if STARTUP_BACKENDS.contains(backend) && *sqlstate != SUCCESS && *severity != "WARNING" {
                     self.keep(text);
                 }
             }
-            // Lines lack our prefix if they come from the dynamic linker, or before PostgreSQL has read its settings.
+            // Lines lack our prefix if they come from the dynamic linker, or before PostgreSQL has read its
+            // settings.
             LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }
     }
 
-    /// The last lines; empty once connections were accepted.
+    /// The kept lines, or an empty string once the server has accepted connections.
     pub(super) fn text(&self) -> String {
         self.lines.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
@@ -58,10 +58,10 @@ impl StartErrors {
         if text.is_empty() {
             return;
         }
-        if self.lines.len() == LINES {
+        if self.lines.len() == MAX_LINES {
             self.lines.pop_front();
         }
-        self.lines.push_back(text.chars().take(LENGTH).collect());
+        self.lines.push_back(text.chars().take(MAX_LINE_CHARS).collect());
     }
 }
 
@@ -69,7 +69,7 @@ impl StartErrors {
 mod tests {
     use super::*;
 
-    fn after(lines: &[&str]) -> String {
+    fn errors_after(lines: &[&str]) -> String {
         let mut errors = StartErrors::default();
         errors.begin();
         for line in lines {
@@ -84,21 +84,21 @@ mod tests {
     #[test]
     fn a_server_that_does_not_start_says_why() {
         let started = "pg|1.000|7|1|postmaster|00000|LOG:  starting PostgreSQL 17";
-        assert_eq!(after(&[started, MISSING]), r#"could not access file "not_there": No such file"#);
+        assert_eq!(errors_after(&[started, MISSING]), r#"could not access file "not_there": No such file"#);
         let early = "2026-01-01 00:00:00.000 UTC [7] FATAL:  data directory has wrong ownership";
-        assert_eq!(after(&[early]), "data directory has wrong ownership");
+        assert_eq!(errors_after(&[early]), "data directory has wrong ownership");
         let many: Vec<String> =
             (0..9).map(|n| format!("pg|1.000|7|{n}|startup|XX000|PANIC:  {n}{}", "x".repeat(999))).collect();
-        let many = after(&many.iter().map(String::as_str).collect::<Vec<_>>());
+        let many = errors_after(&many.iter().map(String::as_str).collect::<Vec<_>>());
         assert!(many.starts_with('3') && many.len() < 2000, "{many}");
     }
 
     #[test]
-    fn nothing_is_kept_of_a_server_that_answered_nor_of_its_clients() {
+    fn errors_of_clients_and_of_a_started_server_are_not_kept() {
         let ready =
             "pg|1.000|7|3|postmaster|00000|LOG:  database system is ready to accept read-only connections";
-        assert_eq!(after(&[MISSING, ready, MISSING]), "");
+        assert_eq!(errors_after(&[MISSING, ready, MISSING]), "");
         let client = "pg|1.000|9|1|client backend|23505|ERROR:  duplicate key value";
-        assert_eq!(after(&[client]), "");
+        assert_eq!(errors_after(&[client]), "");
     }
 }

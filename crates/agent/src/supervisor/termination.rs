@@ -1,5 +1,5 @@
-//! The end of a pod after SIGTERM: first the agent's switchover, after a time limit a fast stop, after another one an
-//! immediate stop.
+//! Ends a pod after SIGTERM. The agent first gets time for a switchover. Then PostgreSQL is asked for a fast
+//! shutdown, and after another timeout every process is killed.
 
 use std::time::Duration;
 
@@ -8,15 +8,14 @@ use ha::Instant;
 use crate::clock;
 use crate::config::SupervisorConfig;
 
-/// How long an agent that has finished may take to end by itself.
-const FAREWELL: Duration = Duration::from_millis(100);
+/// How long an agent that has reported `Finished` may take to exit by itself.
+const AGENT_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TerminationStep {
     Wait,
     Fast,
-    /// SIGKILL to everything.
+    /// Send SIGKILL to PostgreSQL and the agent.
     Kill,
     End,
 }
@@ -33,12 +32,12 @@ pub(super) struct Termination {
 
 impl Termination {
     pub(super) fn new(config: &SupervisorConfig) -> Self {
-        let (fast, kill) = config.termination_bounds();
+        let (fast, kill) = config.termination_delays();
         let fast_at = clock::now().after(fast);
         Self { fast_at, kill_at: fast_at.after(kill), fast: false, killed: false, finished: None }
     }
 
-    /// To be called when the agent has finished.
+    /// Call this when the agent has reported `Finished`.
     pub(super) fn finish(&mut self) {
         self.finished.get_or_insert_with(clock::now);
     }
@@ -49,26 +48,18 @@ impl Termination {
 
     /// When the next step may be due.
     pub(super) fn due(&self) -> Instant {
-        let bound = if self.fast { self.kill_at } else { self.fast_at };
-        self.finished.map_or(bound, |at| at.after(FAREWELL).min(bound))
+        let deadline = if self.fast { self.kill_at } else { self.fast_at };
+        self.finished.map_or(deadline, |at| at.after(AGENT_EXIT_TIMEOUT).min(deadline))
     }
 
-    /// `gone`: no process of Postgres is left. `agent`: the agent lives.
-    pub(super) fn step(&mut self, gone: bool, agent: bool) -> TerminationStep {
+    /// Returns what the supervisor has to do now.
+    pub(super) fn step(&mut self, postgres_gone: bool, agent_runs: bool) -> TerminationStep {
         let now = clock::now();
-        if gone {
-            let farewell = self.finished.is_some_and(|at| now >= at.after(FAREWELL));
-            // Without PostgreSQL a new agent would have nothing to do.
-            return if !agent || farewell || self.fast {
-                TerminationStep::End
-            } else {
-                self.step_after_bounds(now)
-            };
+        let exit_overdue = self.finished.is_some_and(|at| now >= at.after(AGENT_EXIT_TIMEOUT));
+        // A dead agent is not restarted once PostgreSQL is gone, because it would have nothing to do.
+        if postgres_gone && (!agent_runs || exit_overdue || self.fast) {
+            return TerminationStep::End;
         }
-        self.step_after_bounds(now)
-    }
-
-    fn step_after_bounds(&mut self, now: Instant) -> TerminationStep {
         if now >= self.kill_at && !self.killed {
             (self.fast, self.killed) = (true, true);
             return TerminationStep::Kill;
@@ -99,16 +90,16 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn an_agent_at_work_is_waited_for_and_a_dead_one_without_postgres_is_not() {
+    fn the_supervisor_waits_while_the_agent_or_postgres_runs() {
         let mut ending = termination(LONG, LONG);
         assert_eq!(ending.step(false, true), TerminationStep::Wait);
-        assert_eq!(ending.step(true, true), TerminationStep::Wait, "it may still have to give up its place");
+        assert_eq!(ending.step(true, true), TerminationStep::Wait, "the agent may still have work");
         assert_eq!(ending.step(false, false), TerminationStep::Wait, "a new agent switches over");
         assert_eq!(ending.step(true, false), TerminationStep::End);
     }
 
     #[test]
-    fn past_the_bounds_it_is_fast_once_and_then_immediate_once() {
+    fn the_fast_stop_and_the_kill_each_happen_once() {
         let mut ending = termination(Duration::ZERO, LONG);
         assert_eq!(ending.step(false, true), TerminationStep::Fast);
         assert_eq!(ending.step(false, true), TerminationStep::Wait);

@@ -1,7 +1,8 @@
 //! The exclusive lock on the volume, held for the supervisor's lifetime (§2, §5).
 //!
-//! Two pods on one node can mount one volume (a force-deleted pod whose containers still run). Only the holder may
-//! start Postgres. The lock ends with the process, never with a file that is left behind.
+//! Two pods on one node can mount the same volume, for example when the containers of a force-deleted pod
+//! still run. Only the lock's holder may start PostgreSQL. The lock is an `flock`, so it ends with the
+//! process, and a leftover file blocks nothing.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -15,18 +16,15 @@ use rustix::io::Errno;
 
 use crate::clock;
 
-const TRY_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The result of an attempt to take the lock.
 #[derive(Debug)]
 pub(super) enum LockAttempt {
-    /// The lock was taken.
     Obtained,
-    /// The file system has no locks; nobody else can hold it either.
+    /// The file system has no locks, so no other process can hold the lock either.
     Unsupported,
-    /// It could not be taken.
     Failed(io::Error),
-    /// No attempt was due.
     NotDue,
 }
 
@@ -52,7 +50,7 @@ impl VolumeLock {
         self.held() || self.unsupported
     }
 
-    /// When to try again.
+    /// When the next attempt is due, or `None` if no attempt is needed.
     pub(super) fn due(&self) -> Option<Instant> {
         (!self.permits_start()).then_some(self.try_at)
     }
@@ -62,8 +60,8 @@ impl VolumeLock {
         if self.permits_start() || now < self.try_at {
             return LockAttempt::NotDue;
         }
-        self.try_at = now.after(TRY_AGAIN);
-        match obtain(&self.path) {
+        self.try_at = now.after(RETRY_INTERVAL);
+        match lock_file(&self.path) {
             Ok(Some(file)) => {
                 self.held = Some(file);
                 LockAttempt::Obtained
@@ -77,7 +75,8 @@ impl VolumeLock {
     }
 }
 
-fn obtain(path: &Path) -> io::Result<Option<File>> {
+/// Returns the locked file, or `None` if the file system has no locks.
+fn lock_file(path: &Path) -> io::Result<Option<File>> {
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
