@@ -1,6 +1,7 @@
-//! pgBackRest's configuration file, rendered from types.
+//! Renders pgBackRest's configuration file.
 //!
-//! Every value is one line of an INI file. Must never let a value end its line, and never show a secret when it is printed.
+//! Every value is one line of an INI file. Values with line breaks are refused, so that they cannot add
+//! options. `Debug` output never shows a secret.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -9,72 +10,61 @@ use crate::error::Error;
 use crate::private_files::Secret;
 use crate::remote::Remote;
 
-/// The name under which pgBackRest knows the database. Each cluster has a path of its own, so one name is enough.
+/// The name under which pgBackRest knows the database. Each cluster has its own path, so one name is enough.
 pub(crate) const STANZA: &str = "postgres";
 /// The file beside the configuration that holds [`Gcs::key`].
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
-/// More backups than anybody makes: pgBackRest removes none by itself, and does not warn about that.
+/// A retention so large that pgBackRest never removes a backup by itself. Without any, it would log a
+/// warning.
 const ALL_BACKUPS: u32 = 9_999_999;
 
-/// Where backups and archive of one cluster are.
+/// The location of one cluster's backups and WAL archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repository {
-    /// The store.
     pub store: Store,
-    /// The path within the store, from `/`. No other cluster may have the same.
+    /// The absolute path within the store. No other cluster may use the same path.
     pub path: String,
-    /// What everything is encrypted with before it leaves the machine.
+    /// The passphrase with which pgBackRest encrypts everything before the upload.
     pub passphrase: Secret,
-    /// Certificates (PEM) of the store's authority; the public authorities when there is none.
+    /// The store's CA certificates (PEM). Without them, the public authorities are trusted.
     pub authority: Option<String>,
 }
 
-/// A kind of store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Store {
-    /// S3, or what speaks its protocol.
+    /// S3 or a compatible store.
     S3(S3),
-    /// Azure Blob Storage.
     Azure(Azure),
-    /// Google Cloud Storage.
     Gcs(Gcs),
     /// The file system of a pgBackRest server.
     Host(Remote),
 }
 
-/// A bucket.
+/// An S3 bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct S3 {
-    /// Its name.
     pub bucket: String,
     /// The host of the store, with a port if it is not 443.
     pub endpoint: String,
-    /// The region.
     pub region: String,
-    /// Whether the bucket's name is in the path of each request instead of the host's name.
+    /// Whether the bucket's name is part of each request's path instead of the host name.
     pub path_style: bool,
-    /// The access key.
     pub key: Secret,
-    /// The secret key.
     pub key_secret: Secret,
 }
 
 /// A container of Azure Blob Storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Azure {
-    /// The storage account.
     pub account: String,
-    /// The container in that account.
     pub container: String,
     /// The host of the store without the account, with a port if it is not 443.
     pub endpoint: String,
-    /// Whether the account is in the path of each request instead of the host's name.
+    /// Whether the account is part of each request's path instead of the host name.
     pub path_style: bool,
-    /// What requests are authorised with.
     pub key: AzureKey,
 }
 
-/// Credentials for Azure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AzureKey {
     /// The key of the whole account.
@@ -86,7 +76,6 @@ pub enum AzureKey {
 /// A bucket of Google Cloud Storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gcs {
-    /// Its name.
     pub bucket: String,
     /// The host of the store, with a port if it is not 443.
     pub endpoint: String,
@@ -94,14 +83,12 @@ pub struct Gcs {
     pub key: Secret,
 }
 
-/// The PostgreSQL that is backed up.
+/// The PostgreSQL server that is backed up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// Its data directory.
     pub data: PathBuf,
-    /// The directory of its Unix socket.
     pub socket: PathBuf,
-    /// Its port, which is part of the socket's name.
+    /// The port, which is part of the socket's name.
     pub port: u16,
     /// How many processes compress and transfer at the same time.
     pub processes: usize,
@@ -109,8 +96,8 @@ pub struct Server {
     pub standby: Option<Remote>,
 }
 
-/// The file's content. `authorities`: the file with the certificates that the store's one is checked with; `state`: a directory
-/// for lock files and key files.
+/// Returns the file's content. `authorities` is the CA file for verifying the store's certificate. `state` is
+/// a directory for lock files and key files.
 pub(crate) fn render(
     repository: &Repository,
     server: &Server,
@@ -119,7 +106,7 @@ pub(crate) fn render(
 ) -> Result<String, Error> {
     let Repository { store, path, passphrase, authority: _ } = repository;
     let path_of = |path: &Path| path.to_string_lossy().into_owned();
-    let mut out = Lines("[global]\n".to_owned());
+    let mut out = IniFile("[global]\n".to_owned());
     render_store(&mut out, store, state)?;
     out.line("repo1-path", path, "prefix")?;
     if !matches!(store, Store::Host(_)) {
@@ -128,18 +115,20 @@ pub(crate) fn render(
     out.line("repo1-cipher-type", "aes-256-cbc", "the cipher")?;
     out.line("repo1-cipher-pass", &passphrase.0, "the passphrase in encryptionSecret")?;
     out.line("repo1-retention-full", &ALL_BACKUPS.to_string(), "the retention")?;
-    // Small files share an object, and of a large file only changed blocks are stored again.
+    // Store small files together in one object, and store only the changed blocks of large files.
     out.line("repo1-bundle", "y", "bundles")?;
     out.line("repo1-block", "y", "blocks")?;
     out.line("compress-type", "zst", "the compression")?;
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
     // Otherwise a backup waits for the next checkpoint.
     out.line("start-fast", "y", "the start")?;
-    // Every member archives what the leader has not archived yet (B3); the leader alone uses this program.
+    // pgBackRest's check of `archive_mode` guards against standbys that archive, too. Here every member runs
+    // `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
-    // A request is given up after so many seconds. Whoever asked tries again.
+    // A request fails after this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;
-    // A backup waits so long for each segment of its WAL. After an outage, a backlog is archived before them.
+    // How many seconds a backup waits for each of its WAL segments. After an outage, the backlog is archived
+    // first.
     out.line("archive-timeout", "900", "the timeout")?;
     out.line("lock-path", &path_of(&state.join("lock")), "the path of locks")?;
     out.line("log-level-file", "off", "the log")?;
@@ -164,7 +153,7 @@ pub(crate) fn render(
     Ok(out.0)
 }
 
-fn render_store(out: &mut Lines, store: &Store, state: &Path) -> Result<(), Error> {
+fn render_store(out: &mut IniFile, store: &Store, state: &Path) -> Result<(), Error> {
     let style = |path_style| if path_style { "path" } else { "host" };
     match store {
         Store::Host(remote) => {
@@ -213,10 +202,10 @@ fn render_store(out: &mut Lines, store: &Store, state: &Path) -> Result<(), Erro
     }
 }
 
-struct Lines(String);
+struct IniFile(String);
 
-impl Lines {
-    /// `field`: what users call it, for the error.
+impl IniFile {
+    /// Appends `key=value`. `field` is the name by which users know the value, for the error message.
     fn line(&mut self, key: &str, value: &str, field: &'static str) -> Result<(), Error> {
         if value.is_empty() || value.trim() != value || value.chars().any(char::is_control) {
             return Err(Error::Value { field });
@@ -273,7 +262,7 @@ mod tests {
             }),
         ] {
             let error =
-                render_store(&mut Lines(String::new()), &store, Path::new("/")).unwrap_err().to_string();
+                render_store(&mut IniFile(String::new()), &store, Path::new("/")).unwrap_err().to_string();
             assert!(error.starts_with("credentialsSecret") && !error.contains("geheim"), "{error}");
         }
     }

@@ -1,91 +1,73 @@
-//! What went wrong, why, and what to do about it.
+//! The errors of this crate. Where possible, a message says what the user should do.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error_text::UNDECRYPTABLE;
 
-/// Why something was not archived, backed up or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A value cannot stand in pgBackRest's configuration.
+    /// A value cannot be written to pgBackRest's configuration file.
     #[error("{field} is empty, or contains a line break or a space at an end; correct it")]
     Value {
-        /// What it is for, as users call it.
+        /// The name by which users know the value.
         field: &'static str,
     },
-    /// The credentials do not have the form that their store needs.
     #[error("credentialsSecret does not hold {expected}; correct it")]
-    Credentials {
-        /// That form.
-        expected: &'static str,
-    },
-    /// A file or directory could not be written.
+    Credentials { expected: &'static str },
     #[error("cannot write {}", path.display())]
     Write {
-        /// Which.
         path: PathBuf,
-        /// What the kernel said.
         #[source]
         source: std::io::Error,
     },
-    /// pgBackRest could not be started or read.
     #[error("cannot run pgBackRest")]
     Run(#[source] std::io::Error),
-    /// It was ended at its bound.
-    #[error("pgbackrest {command} took longer than {bound:?}{}", after(said))]
+    /// pgBackRest was killed after a timeout.
+    #[error("pgbackrest {command} took longer than {bound:?}{}", with_colon(said))]
     Late {
-        /// What it was to do.
         command: &'static str,
-        /// How long it was given.
         bound: Duration,
-        /// The end of what it said.
+        /// A summary of pgBackRest's error output.
         said: String,
     },
-    /// The archive has another file of this name. It stays as it is.
+    /// The archive has a file of this name with different content. That file is left unchanged.
     #[error("the archive has another file {file}, so somebody else has written to it; choose another prefix")]
-    Differs {
-        /// The name.
-        file: String,
-    },
+    Differs { file: String },
     /// The backup is not in the target timeline's history, for example after a forced promotion.
     #[error(
         "the backup {backup} is not in the history of timeline {timeline}; choose another backup or timeline"
     )]
     OtherHistory {
-        /// Its name.
         backup: String,
         /// The timeline that the restore was to follow.
         timeline: u32,
     },
-    /// It failed.
-    #[error("pgbackrest {command} failed{}{}", after(said), advice(*code, said))]
+    #[error("pgbackrest {command} failed{}{}", with_colon(said), advice(*code, said))]
     Failed {
-        /// What it was to do.
         command: &'static str,
-        /// Its exit code, which names the kind of error; none if a signal ended it.
+        /// The exit code, which identifies the kind of error. `None` if there is none, as after a signal.
         code: Option<i32>,
-        /// The end of what it said.
+        /// A summary of pgBackRest's error output.
         said: String,
     },
-    /// Its answer is not what this version is known to say.
+    /// pgBackRest's output does not have the expected format.
     #[error("cannot read what pgbackrest {command} says")]
     Answer {
-        /// What it was asked for.
         command: &'static str,
-        /// What is wrong.
         #[source]
         source: serde_json::Error,
     },
 }
 
-fn after(said: &str) -> String {
+fn with_colon(said: &str) -> String {
     if said.is_empty() { String::new() } else { format!(": {said}") }
 }
 
-/// What to do about an error of pgBackRest, by the codes in its `src/build/error/error.yaml`.
+/// Returns advice for the user. The exit codes are listed in pgBackRest's `src/build/error/error.yaml`.
 fn advice(code: Option<i32>, said: &str) -> &'static str {
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| said.contains(phrase));
+    let is_unreachable = says(&["unable to connect", "unable to get address", "timeout connecting"]);
     if says(&["RequestTimeTooSkewed"]) {
         "; the clocks of this node and of the store differ, so correct the one that is wrong"
     } else if says(&["AuthorizationHeaderMalformed", "failed with 301", "IllegalLocationConstraint"])
@@ -101,15 +83,11 @@ fn advice(code: Option<i32>, said: &str) -> &'static str {
         "; check the keys in credentialsSecret, and whether they may read and write the bucket"
     } else if says(&["failed with 404"]) {
         "; create the bucket or container, or correct its name"
-    } else if says(&["-repository."])
-        && says(&["unable to connect", "unable to get address", "timeout connecting"])
-    {
+    } else if says(&["-repository."]) && is_unreachable {
         "; the pod of the volume does not answer, and kubectl describe pod says why"
     } else if says(&["certificate"]) {
         "; put the certificate of the store's authority into caSecret, and check the name in endpoint"
-    } else if matches!(code, Some(49 | 72))
-        || says(&["unable to connect", "unable to get address", "timeout connecting"])
-    {
+    } else if matches!(code, Some(49 | 72)) || is_unreachable {
         "; check endpoint, and whether pods of the cluster reach it"
     } else if says(&["zst error", "does not match expected checksum"]) {
         "; a file in the repository is damaged, so name an earlier backup in bootstrap.restore.backup, or use another repository"

@@ -1,7 +1,7 @@
 //! Reduces an error of pgBackRest to one line.
 //!
-//! The full text has warnings, retries and whole HTTP requests. They differ at each attempt, so a condition that quoted
-//! them would change all the time.
+//! The full text contains warnings, retries and whole HTTP requests. These differ at each attempt, so a
+//! status condition that quoted them would change all the time.
 
 /// Joins the error's first line, the line with its cause if there is one, and the store's error code.
 pub(crate) fn summarise(text: &str) -> String {

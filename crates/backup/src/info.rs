@@ -1,4 +1,4 @@
-//! The contents of a repository, from `pgbackrest info --output=json`. No other state of it is ever read.
+//! Parses `pgbackrest info --output=json`, the only source of information about a repository's contents.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::repository::Kind;
 /// The backups and archived WAL of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Info {
-    /// The archived WAL, a range for each version of PostgreSQL, oldest first.
+    /// The archived WAL: one range for each PostgreSQL version, oldest first.
     #[serde(default)]
     pub archive: Vec<Archive>,
     /// The backups, oldest first.
@@ -18,33 +18,28 @@ pub struct Info {
     pub backup: Vec<Backup>,
 }
 
-/// Archived WAL.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Archive {
-    /// File name of the first segment; none while nothing is archived.
+    /// The file name of the first segment, or `None` while nothing is archived.
     pub min: Option<String>,
     /// File name of the last segment.
     pub max: Option<String>,
 }
 
-/// One backup.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Backup {
-    /// Its name, such as `20261224-150150F`.
+    /// The backup's name, such as `20261224-150150F`.
     pub label: String,
-    /// Full, differential or incremental.
     #[serde(rename = "type")]
     pub kind: Kind,
     /// The minimum range of WAL segments that a restore needs.
     pub archive: Range,
-    /// When it began and ended, in seconds since 1970.
     pub timestamp: Timestamps,
-    /// The WAL that it needs to be consistent.
+    /// The WAL that a restore has to replay to become consistent.
     pub lsn: LsnRange,
-    /// Whether pages with wrong checksums were found in it.
+    /// Whether the backup found pages with wrong checksums.
     #[serde(default)]
     pub error: Option<bool>,
-    /// How large it is.
     pub info: Sizes,
     /// The pgBackRest version that made the backup.
     pub backrest: Version,
@@ -53,39 +48,32 @@ pub struct Backup {
     pub annotation: Option<BTreeMap<String, String>>,
 }
 
-/// A range of WAL.
+/// A range of WAL segments, given by the file names of the first and the last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Range {
-    /// File name of the first segment.
     pub start: Option<String>,
-    /// File name of the last segment.
     pub stop: Option<String>,
 }
 
-/// When a backup began and ended.
+/// When a backup began and ended, in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Timestamps {
-    /// Seconds since 1970.
     pub start: i64,
-    /// Seconds since 1970.
     pub stop: i64,
 }
 
-/// Positions of the write-ahead log, such as `0/C00028`.
+/// The WAL positions at which a backup began and ended, such as `0/C00028`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct LsnRange {
-    /// Where the copy began.
     pub start: String,
-    /// Where it ended.
     pub stop: String,
 }
 
 /// The size of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Sizes {
-    /// Bytes of the database.
+    /// The size of the database in bytes.
     pub size: u64,
-    /// The size in the repository.
     pub repository: Stored,
 }
 
@@ -96,20 +84,19 @@ pub struct Stored {
     pub delta: u64,
 }
 
-/// The version of pgBackRest.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Version {
     /// Such as `2.60.0`.
     pub version: String,
 }
 
-/// The whole answer for one database.
+/// The output of `pgbackrest info` for one database.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct InfoOutput {
     #[serde(flatten)]
     info: Info,
     #[serde(default)]
-    repo: Vec<State>,
+    repo: Vec<RepositoryEntry>,
     #[serde(default)]
     status: Activity,
 }
@@ -124,32 +111,32 @@ struct Activity {
 #[derive(Debug, Default, Deserialize)]
 struct Locks {
     #[serde(default)]
-    backup: Running,
+    backup: BackupProgress,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-struct Running {
+struct BackupProgress {
     size: u64,
     size_cplt: u64,
 }
 
 #[derive(Debug, Deserialize)]
-struct State {
-    status: Status,
+struct RepositoryEntry {
+    status: RepositoryHealth,
 }
 
 #[derive(Debug, Deserialize)]
-struct Status {
+struct RepositoryHealth {
     code: u32,
     message: String,
 }
 
-/// The status code of an unreadable repository. pgBackRest still exits successfully.
+/// The status code of an unreadable repository. pgBackRest exits successfully in that case, too.
 const UNREADABLE: u32 = 99;
 
-impl Answer {
-    /// Reads the answer, which has one entry because one stanza was asked for.
+impl InfoOutput {
+    /// Parses the output, which is a list with one entry because one stanza was requested.
     pub(crate) fn parse(answer: &[u8]) -> Result<Self, serde_json::Error> {
         // With a wrong key, the message quotes wrongly decrypted bytes, which may not be valid in JSON.
         let text = String::from_utf8_lossy(answer).replace(char::is_control, " ");
@@ -157,15 +144,15 @@ impl Answer {
         Ok(stanzas.into_iter().next().unwrap_or_default())
     }
 
-    /// How much of the running backup is done, in percent; none before it has begun to copy.
+    /// The progress of the running backup in percent, or `None` before it has begun to copy.
     pub(crate) fn percent(&self) -> Option<u8> {
-        let Running { size, size_cplt } = self.status.lock.backup;
+        let BackupProgress { size, size_cplt } = self.status.lock.backup;
         let percent = size_cplt.saturating_mul(100).checked_div(size)?;
         Some(u8::try_from(percent).unwrap_or(100).min(100))
     }
 
-    /// Returns the repository's contents, or why it is unreadable.
-    pub(crate) fn judge(self) -> Result<Info, String> {
+    /// Returns the repository's contents, or the reason why it is unreadable.
+    pub(crate) fn into_info(self) -> Result<Info, String> {
         let unreadable = self.repo.iter().find(|repository| repository.status.code == UNREADABLE);
         let Some(unreadable) = unreadable else { return Ok(self.info) };
         Err(summarise(&unreadable.status.message))
@@ -194,14 +181,14 @@ mod tests {
     use super::*;
 
     fn parse(answer: &str) -> Info {
-        Answer::parse(answer.as_bytes()).unwrap().judge().unwrap()
+        InfoOutput::parse(answer.as_bytes()).unwrap().into_info().unwrap()
     }
 
     #[test]
     fn an_unreadable_repository_is_not_an_empty_one() {
         let answer = r#"[{"archive":[],"backup":[],"repo":[{"key":1,"status":{"code":99,
             "message":"[ProtocolError] HTTP request failed with 403 (Forbidden):\n*** Path/Query ***:"}}]}]"#;
-        let refused = Answer::parse(answer.as_bytes()).unwrap().judge();
+        let refused = InfoOutput::parse(answer.as_bytes()).unwrap().into_info();
         assert_eq!(refused, Err("HTTP request failed with 403 (Forbidden)".to_owned()));
         let garbled = br#"[{"repo":[{"status":{"code":99,"message":"[FormatError] unable to load info file 'x': ?"}}]}]"#;
         let garbled: Vec<u8> = garbled
@@ -209,7 +196,11 @@ mod tests {
             .flat_map(|byte| if *byte == b'?' { vec![0xd4, 1, 0xff] } else { vec![*byte] })
             .collect();
         assert!(
-            Answer::parse(&garbled).unwrap().judge().unwrap_err().starts_with("unable to load info file")
+            InfoOutput::parse(&garbled)
+                .unwrap()
+                .into_info()
+                .unwrap_err()
+                .starts_with("unable to load info file")
         );
     }
 
@@ -232,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_told_while_something_is_copied() {
+    fn progress_is_reported_while_files_are_copied() {
         let percent = |lock: &str| {
             let answer = format!(
                 r#"[{{"name":"postgres","status":{{"code":0,"lock":{{"backup":{lock}}},"message":"ok"}}}}]"#
             );
-            Answer::parse(answer.as_bytes()).unwrap().percent()
+            InfoOutput::parse(answer.as_bytes()).unwrap().percent()
         };
         assert_eq!(percent(r#"{"held":false}"#), None);
         assert_eq!(percent(r#"{"held":true,"size":23000810,"size-cplt":9000000}"#), Some(39));

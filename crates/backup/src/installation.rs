@@ -1,7 +1,7 @@
-//! Where pgBackRest is, and the environment in which it runs.
+//! Locates pgBackRest and sets up the environment in which it runs.
 //!
-//! Its directory holds the program with its own loader and libraries, so that it runs beside any image of PostgreSQL, and the
-//! certificates of public authorities, which such images lack.
+//! Its directory holds the program with its own loader and libraries, so that it runs in any PostgreSQL
+//! image. The directory also holds the public CA certificates, which such images lack.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,28 +12,27 @@ use tokio::process::Command;
 use crate::error::Error;
 use crate::remote::Identity;
 
-/// The program's file.
 const PROGRAM: &str = "pgbackrest";
-/// Certificates of the public authorities.
-const AUTHORITIES: &str = "ca-certificates.crt";
+const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
 
-/// All variables that pgBackRest gets. `LD_PRELOAD` and the like of the container are for other libraries than its own, and a
-/// configuration of OpenSSL in the image may ask for modules that it does not have.
+/// The complete environment of pgBackRest. The container's variables are not passed on: `LD_PRELOAD` and
+/// similar ones are meant for the image's libraries, and the image's OpenSSL configuration may need modules
+/// that pgBackRest lacks.
 pub(crate) const ENVIRONMENT: [(&str, &str); 4] =
     [("HOME", "/nonexistent"), ("LC_ALL", "C"), ("OPENSSL_CONF", "/dev/null"), ("TZ", "UTC")];
 
-/// An installed pgBackRest.
+/// A directory that holds pgBackRest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Installation(PathBuf);
 
 impl Installation {
-    /// The one in this directory; none when it has no such program.
+    /// Returns `None` if the directory does not hold pgBackRest.
     pub fn at(directory: &Path) -> Option<Self> {
         directory.join(PROGRAM).is_file().then(|| Self(directory.to_owned()))
     }
 
-    /// Runs a server through which clients with the common name `client` read this machine's files. It ends when the call
-    /// is dropped. Its key is written into `directory`.
+    /// Runs a pgBackRest server, through which clients with the common name `client` read this machine's
+    /// files. The server ends when the future is dropped. Its key is written to `directory`.
     ///
     /// # Errors
     /// The files cannot be written, or the program does not start.
@@ -62,6 +61,6 @@ impl Installation {
     }
 
     pub(crate) fn authorities(&self) -> PathBuf {
-        self.0.join(AUTHORITIES)
+        self.0.join(PUBLIC_AUTHORITIES)
     }
 }

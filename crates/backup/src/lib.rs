@@ -1,9 +1,9 @@
-//! Archive and backups of one PostgreSQL, by the program pgBackRest.
+//! Archives WAL and backs up one PostgreSQL server with pgBackRest.
 //!
-//! Decides pgBackRest's configuration, its arguments, and what its answers mean. It knows neither Kubernetes nor who leads: the
-//! caller says which files to archive and when to back up. Must never put a secret anywhere except into files of mode 0600
-//! below the directory that the caller names. Proved by the tests of each module and, with a real PostgreSQL and a real S3
-//! server, by `tests/repository.rs`.
+//! This crate builds pgBackRest's configuration and arguments, and interprets its output. It knows nothing of
+//! Kubernetes or the leader: the caller decides which files to archive and when to back up. Secrets are
+//! written only to files of mode 0600 below the directory that the caller names. `tests/repository.rs` tests
+//! the crate with a real PostgreSQL and a real S3 server.
 
 mod configuration;
 mod error;

@@ -8,12 +8,11 @@ use std::{fmt, io};
 
 use crate::error::Error;
 
-/// A text that is never printed.
+/// A string that `Debug` does not print.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub(crate) String);
 
 impl Secret {
-    /// Keeps this text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -25,7 +24,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Writes a file that has the mode 0600 from its first byte on, whole or not at all. Returns its path.
+/// Atomically writes a file that has the mode 0600 from its creation on. Returns its path.
 pub(crate) fn write_private(directory: &Path, name: &str, text: &str) -> Result<PathBuf, Error> {
     let path = directory.join(name);
     let write = || {

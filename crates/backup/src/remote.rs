@@ -1,4 +1,4 @@
-//! Connections between two pgBackRest processes, with mutual TLS: to a standby, and to the pod of a volume.
+//! Mutual TLS between two pgBackRest processes: to a standby, or to the pod that serves a repository volume.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,25 +6,21 @@ use std::path::Path;
 use crate::error::Error;
 use crate::private_files::{Secret, write_private};
 
-/// A certificate that both ends show, and the authority that both trust. All are PEM.
+/// The certificate that both ends present, its key, and the authority that both trust. All are PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate.
     pub certificate: String,
-    /// Its private key.
     pub key: Secret,
-    /// The authority.
     pub authority: String,
 }
 
 /// A pgBackRest server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
-    /// Its host name, which its certificate must have.
+    /// The server's certificate must be valid for this host name.
     pub host: String,
-    /// Its port.
     pub port: u16,
-    /// What the client proves itself with.
+    /// The client's certificate.
     pub identity: Identity,
 }
 
@@ -32,7 +28,7 @@ pub struct Remote {
 pub(crate) type Options = Vec<(String, String)>;
 
 impl Identity {
-    /// Writes the files, and returns the options that name them.
+    /// Writes the certificates and the key to files, and returns the options that name these files.
     fn install(&self, directory: &Path, prefix: &str) -> Result<Options, Error> {
         let files = [("ca", &self.authority), ("cert", &self.certificate), ("key", &self.key.0)];
         let install = |(kind, pem): (&str, &String)| {

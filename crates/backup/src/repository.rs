@@ -1,7 +1,7 @@
-//! What is done with a repository: one function for each command of pgBackRest.
+//! Runs pgBackRest on a repository, with one function for each command.
 //!
-//! Each runs the program without a shell and with a cleared environment. The configuration file holds every secret, and the
-//! program gives none of them to the processes that it starts. A call that is dropped ends the program.
+//! The program runs without a shell and with a cleared environment. All secrets are in the configuration
+//! file, and pgBackRest does not pass them to its child processes. Dropping a future kills the program.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -15,39 +15,39 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use crate::configuration::{GCS_KEY_FILE, Repository, STANZA, Server, Store, render};
 use crate::error::Error;
 use crate::error_text::summarise;
-use crate::info::{Answer, Info};
+use crate::info::{Info, InfoOutput};
 use crate::installation::{ENVIRONMENT, Installation};
 use crate::private_files::write_private;
 
-/// For answers and small files. pgBackRest itself gives up a connection after a minute, and tries again meanwhile.
-const SHORT: Duration = Duration::from_secs(180);
-/// For a whole database, which takes as long as it takes: this only catches a hang.
-const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The command that tells the state of a repository.
+/// The timeout for queries and small files. It leaves time for pgBackRest's own connection timeouts and
+/// retries.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The timeout for commands that process a whole database. It only catches a hang.
+const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const INFO: &str = "info";
-/// How many of its last lines are searched for the error.
+/// How many of the last lines of standard error are searched for the error.
 const KEPT_LINES: usize = 200;
-/// pgBackRest's code for a file that exists with other content.
-const DUPLICATE: i32 = 45;
-/// pgBackRest's code for a backup from which a timeline cannot be reached.
-const OTHER_HISTORY: i32 = 58;
+/// The exit code for a file that is already archived with different content.
+const EXIT_DUPLICATE: i32 = 45;
+/// The exit code for a backup that is not in the history of the target timeline.
+const EXIT_OTHER_HISTORY: i32 = 58;
 /// The exit code of `archive-get` for a file that was not archived.
-const NOT_FOUND: i32 = 1;
+const EXIT_NOT_FOUND: i32 = 1;
 
 fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. Each stands in for those after it.
+/// How much a backup copies. The order matters: a backup also satisfies a schedule for any later variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Kind {
-    /// Everything.
+    /// All files.
     #[serde(rename = "full")]
     Full,
-    /// What has changed since the last full backup; everything if there is none.
+    /// The changes since the last full backup, or everything if there is none.
     #[serde(rename = "diff")]
     Differential,
-    /// What has changed since the last backup; everything if there is none.
+    /// The changes since the last backup, or everything if there is none.
     #[serde(rename = "incr")]
     Incremental,
 }
@@ -60,11 +60,11 @@ pub struct PgBackRest {
 }
 
 impl PgBackRest {
-    /// Writes the configuration into this directory, which is made if it is missing. It must not be on a volume that is backed up
-    /// or outlives the secrets.
+    /// Writes the configuration to `directory`, which is created if it is missing. The files contain secrets,
+    /// so the directory must not be on a volume that is backed up or that outlives the secrets.
     ///
     /// # Errors
-    /// A value that cannot be written into the configuration, or a full or read-only file system.
+    /// A value cannot be written to the configuration, or the file system is full or read-only.
     pub fn configure(
         installation: &Installation,
         directory: &Path,
@@ -83,44 +83,38 @@ impl PgBackRest {
         Ok(Self { installation: installation.clone(), configuration })
     }
 
-    /// Makes the repository ready for this database. Repeating it changes nothing.
+    /// Prepares the repository for this database. Calling this again changes nothing.
     ///
     /// # Errors
     /// The store cannot be reached or written, or it holds another database.
     pub async fn create_stanza(&self) -> Result<(), Error> {
-        self.run("stanza-create", &["--no-online".into()], SHORT).await.map(drop)
+        self.run_command("stanza-create", &["--no-online".into()], SHORT_TIMEOUT).await.map(drop)
     }
 
-    /// What the repository holds.
-    ///
-    /// # Errors
-    /// The store cannot be reached, or the answer is of an unknown form.
+    /// Lists the repository's backups and archived WAL.
     pub async fn info(&self) -> Result<Info, Error> {
-        let answer = self.answer(&[]).await?;
-        answer.judge().map_err(|said| Error::Failed { command: INFO, code: None, said })
+        let answer = self.run_info(&[]).await?;
+        answer.into_info().map_err(|said| Error::Failed { command: INFO, code: None, said })
     }
 
-    /// How much of the backup that runs on this machine is done, in percent; none before it copies anything.
-    ///
-    /// # Errors
-    /// The store cannot be reached, or the answer is of an unknown form.
+    /// The progress in percent of the backup that runs on this machine, or `None` before it copies anything.
     pub async fn progress(&self) -> Result<Option<u8>, Error> {
-        Ok(self.answer(&["--detail-level=progress".into()]).await?.percent())
+        Ok(self.run_info(&["--detail-level=progress".into()]).await?.percent())
     }
 
-    async fn answer(&self, options: &[OsString]) -> Result<Answer, Error> {
+    async fn run_info(&self, options: &[OsString]) -> Result<InfoOutput, Error> {
         let arguments = [&["--output=json".into()], options].concat();
-        let answer = self.run(INFO, &arguments, SHORT).await?;
-        Answer::parse(&answer).map_err(|source| Error::Answer { command: INFO, source })
+        let answer = self.run_command(INFO, &arguments, SHORT_TIMEOUT).await?;
+        InfoOutput::parse(&answer).map_err(|source| Error::Answer { command: INFO, source })
     }
 
-    /// Archives a file of `pg_wal`. One that is there already with the same content is fine.
+    /// Archives a file of `pg_wal`. Succeeds if the archive already has the file with the same content.
     ///
     /// # Errors
-    /// [`Error::Differs`] when the archive has another one of this name, which is never overwritten.
+    /// [`Error::Differs`] if the archive has a different file of this name. That file is never overwritten.
     pub async fn push(&self, file: &Path) -> Result<(), Error> {
-        match self.run("archive-push", &[file.into()], SHORT).await {
-            Err(Error::Failed { code: Some(DUPLICATE), .. }) => {
+        match self.run_command("archive-push", &[file.into()], SHORT_TIMEOUT).await {
+            Err(Error::Failed { code: Some(EXIT_DUPLICATE), .. }) => {
                 let file = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 Err(Error::Differs { file })
             }
@@ -128,10 +122,8 @@ impl PgBackRest {
         }
     }
 
-    /// Backs up the running server. Its WAL must be archived meanwhile. The backup keeps the annotations, as names and values.
-    ///
-    /// # Errors
-    /// Whatever pgBackRest says. What was copied is used by the next attempt.
+    /// Backs up the running server, whose WAL must be archived meanwhile. The annotations are stored with the
+    /// backup. After a failure, the next attempt reuses the files that were already copied.
     pub async fn back_up(&self, kind: Kind, annotations: &[(&str, &str)]) -> Result<(), Error> {
         let kind = match kind {
             Kind::Full => "--type=full",
@@ -142,60 +134,63 @@ impl PgBackRest {
         let mut arguments = vec![kind.into(), "--no-expire-auto".into()];
         arguments
             .extend(annotations.iter().map(|(name, value)| format!("--annotation={name}={value}").into()));
-        self.run("backup", &arguments, LONG).await.map(drop)
+        self.run_command("backup", &arguments, LONG_TIMEOUT).await.map(drop)
     }
 
-    /// Removes a full backup, all backups that depend on it, and the archive from before the oldest of the full ones that
-    /// remain. `remaining`: how many these are.
+    /// Removes a full backup, the backups that depend on it, and the WAL from before the oldest remaining
+    /// full backup. `remaining` is the number of full backups that remain.
     ///
     /// # Errors
-    /// The store refuses it, or it is the last full backup.
+    /// The store refuses the removal, or this is the last full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
-        // Without the second option, the archive would stay for as many full backups as the configuration says.
+        // Without the second option, pgBackRest would use the configuration's huge retention and keep all
+        // WAL.
         let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
-        self.run("expire", &arguments.map(OsString::from), LONG).await.map(drop)
+        self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
 
-    /// Copies the backup of this name into this empty directory. The server that is started there next recovers with
+    /// Copies a backup into the empty directory `to`. A server that starts there recovers with
     /// [`Self::restore_command`] along `timeline`.
     ///
     /// # Errors
     /// [`Error::OtherHistory`], before anything is copied, if the backup is not in that timeline's history.
     /// Another error if there is no such backup, or the directory is not empty.
     pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
-        // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway (B8).
+        // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway
+        // (B8).
         let options = [
             data_option(to),
             format!("--set={backup}").into(),
             format!("--target-timeline={timeline}").into(),
             "--no-checksum-page-error".into(),
         ];
-        match self.run("restore", &options, LONG).await {
-            Err(Error::Failed { code: Some(OTHER_HISTORY), .. }) => {
+        match self.run_command("restore", &options, LONG_TIMEOUT).await {
+            Err(Error::Failed { code: Some(EXIT_OTHER_HISTORY), .. }) => {
                 Err(Error::OtherHistory { backup: backup.to_owned(), timeline })
             }
             other => other.map(drop),
         }
     }
 
-    /// Copies a file of the archive into the `pg_wal` of a restored directory. Returns false if the archive lacks it.
+    /// Copies a file of the archive into the `pg_wal` of a restored directory. Returns false if the archive
+    /// lacks it.
     ///
     /// # Errors
     /// The store cannot be reached, or the file is damaged.
     pub async fn fetch(&self, file: &str, data: &Path) -> Result<bool, Error> {
         let arguments = [data_option(data), file.into(), data.join("pg_wal").join(file).into()];
-        match self.run("archive-get", &arguments, SHORT).await {
-            Err(Error::Failed { code: Some(NOT_FOUND), .. }) => Ok(false),
+        match self.run_command("archive-get", &arguments, SHORT_TIMEOUT).await {
+            Err(Error::Failed { code: Some(EXIT_NOT_FOUND), .. }) => Ok(false),
             other => other.map(|_| true),
         }
     }
 
-    /// PostgreSQL's `restore_command`, by which a recovering server gets WAL from the archive.
+    /// PostgreSQL's `restore_command`, with which a recovering server fetches WAL from the archive.
     pub fn restore_command(&self) -> String {
         let environment: Vec<String> =
             ENVIRONMENT.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let quoted = |path: &Path| {
-            // PostgreSQL replaces what follows a percent sign, and the shell what is not in quotes.
+            // PostgreSQL expands percent signs, and the shell expands anything outside single quotes.
             format!("'{}'", path.to_string_lossy().replace('\'', r"'\''").replace('%', "%%"))
         };
         format!(
@@ -206,25 +201,26 @@ impl PgBackRest {
         )
     }
 
-    /// A `restore_command` that ends the recovery with an error when the repository fails. With the ordinary one,
-    /// PostgreSQL takes any failure for the end of the archive.
+    /// A `restore_command` that aborts the recovery when the repository fails. With the ordinary command,
+    /// PostgreSQL treats any failure as the end of the archive.
     pub fn strict_restore_command(&self) -> String {
-        format!("({}); code=$?; [ $code -le {NOT_FOUND} ] || code=126; exit $code", self.restore_command())
+        format!(
+            "({}); code=$?; [ $code -le {EXIT_NOT_FOUND} ] || code=126; exit $code",
+            self.restore_command()
+        )
     }
 
-    /// The names at the top of the repository's path: one for each cluster, if that is the path above those of clusters.
-    ///
-    /// # Errors
-    /// The store cannot be reached.
+    /// Lists the entries directly below the repository's path. If that path is the parent of the clusters'
+    /// paths, there is one entry for each cluster.
     pub async fn list(&self) -> Result<Vec<String>, Error> {
         let command = "repo-ls";
-        let answer = self.run(command, &["--output=json".into()], SHORT).await?;
+        let answer = self.run_command(command, &["--output=json".into()], SHORT_TIMEOUT).await?;
         let entries: BTreeMap<String, serde_json::Value> =
             serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
         Ok(entries.into_keys().filter(|name| name != ".").collect())
     }
 
-    async fn run(
+    async fn run_command(
         &self,
         command: &'static str,
         arguments: &[OsString],
@@ -247,7 +243,8 @@ impl PgBackRest {
             };
             let listen = async {
                 let Some(err) = err else { return Ok::<_, std::io::Error>(()) };
-                // The lines are bytes, because pgBackRest quotes what a wrong key has made of a file.
+                // Read bytes, not UTF-8, because pgBackRest quotes garbage when it decrypts a file with a
+                // wrong key.
                 let mut lines = BufReader::new(err).split(b'\n');
                 while let Some(line) = lines.next_segment().await? {
                     if said.len() == KEPT_LINES {
@@ -276,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_restore_command_is_one_for_the_shell_and_for_postgresql() {
+    fn the_restore_command_is_quoted_for_the_shell_and_for_postgresql() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("pgbackrest"), "").unwrap();
         let program = PgBackRest {

@@ -1,9 +1,10 @@
-//! Finds expired backups. pgBackRest applies only one retention rule; here either of two rules can keep a backup.
+//! Finds expired backups. pgBackRest supports only one retention rule at a time, whereas here either of two
+//! rules can keep a backup.
 
 use crate::info::{Backup, Info};
 use crate::repository::Kind;
 
-/// Seconds.
+/// In seconds.
 const DAY: i64 = 24 * 3600;
 
 /// How long backups are kept. The last full backup is always kept.
@@ -16,8 +17,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The names of the full backups that no rule keeps, oldest first. A damaged backup expires like any other, but
-    /// never counts towards a rule. `now`: seconds since 1970.
+    /// The names of the full backups that no rule keeps, oldest first. A damaged backup expires like any
+    /// other, but never counts toward a rule. `now` is in seconds since 1970.
     pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
         let begin = now.saturating_sub(DAY.saturating_mul(self.days.into()));
         let (mut kept, mut reaches_back) = (0, false);
@@ -37,7 +38,6 @@ impl Retention {
 }
 
 impl Info {
-    /// Backups that depend on no other, oldest first.
     pub fn full_backups(&self) -> impl DoubleEndedIterator<Item = &Backup> {
         self.backup.iter().filter(|backup| backup.kind == Kind::Full)
     }

@@ -1,12 +1,8 @@
-//! A real PostgreSQL, archived and backed up to a real S3 server over TLS on loopback, and restored.
+//! Archives, backs up and restores a real PostgreSQL, with a real S3 server over TLS on loopback.
 //!
-//! `cargo xtask test postgres` runs this with what it needs. Elsewhere there is no pgBackRest, and nothing is tested.
+//! `cargo xtask test postgres` provides the programs. Without them, the tests are skipped.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test that fails says so by panicking, in its helpers too"
-)]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers may panic, too")]
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -16,13 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use backup::{Error, Installation, Kind, PgBackRest, Repository, S3, Secret, Server, Store};
+use rustix::process::{Pid, Signal, kill_process};
 
-/// Catches a hang.
-const BOUND: Duration = Duration::from_secs(60);
-/// What must be seen nowhere.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The S3 secret key and the passphrase, which must never be visible to other processes.
 const SECRETS: [&str; 2] = ["geheimer-schluessel", "geheime-losung"];
 
-struct World {
+struct BackupFixture {
     directory: tempfile::TempDir,
     programs: PathBuf,
     pgbackrest: Installation,
@@ -31,15 +27,15 @@ struct World {
     authority: String,
 }
 
-impl Drop for World {
+impl Drop for BackupFixture {
     fn drop(&mut self) {
         let _ = self.store.kill();
         let _ = self.store.wait();
     }
 }
 
-impl World {
-    /// None where the programs are missing.
+impl BackupFixture {
+    /// Starts the S3 server. Returns `None` if the programs are missing.
     fn start() -> Option<Self> {
         let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
         let (Some(programs), Some(pgbackrest), Some(store)) = (
@@ -57,11 +53,11 @@ impl World {
         let authority = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap().pem();
         std::fs::write(path("s3.crt"), &authority).unwrap();
         std::fs::write(path("s3.key"), key.serialize_pem()).unwrap();
-        // A directory is a bucket.
+        // This server treats each directory as a bucket.
         std::fs::create_dir_all(path("s3/backups")).unwrap();
-        let endpoint = format!("localhost:{}", loopback::port().unwrap());
+        let port = loopback::port().unwrap();
         let store = Command::new(store)
-            .args(["--quiet", "--port", &endpoint.replace("localhost", "127.0.0.1"), "--cert"])
+            .args(["--quiet", "--port", &format!("127.0.0.1:{port}"), "--cert"])
             .arg(path("s3.crt"))
             .arg("--key")
             .arg(path("s3.key"))
@@ -72,20 +68,20 @@ impl World {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let world = Self {
+        let fixture = Self {
             programs,
             pgbackrest: Installation::at(&pgbackrest).expect("pgBackRest is there"),
             store,
-            endpoint,
+            endpoint: format!("localhost:{port}"),
             authority,
             directory,
         };
         let begun = Instant::now();
-        while std::net::TcpStream::connect(world.endpoint.replace("localhost", "127.0.0.1")).is_err() {
-            assert!(begun.elapsed() < BOUND, "the S3 server does not listen");
+        while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
+            assert!(begun.elapsed() < TIMEOUT, "the S3 server does not listen");
             std::thread::sleep(Duration::from_millis(20));
         }
-        Some(world)
+        Some(fixture)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -122,36 +118,35 @@ impl World {
         PgBackRest::configure(&self.pgbackrest, &directory, repository, &server).unwrap()
     }
 
-    /// The `archive_command` of the database in this directory.
-    fn push(&self, database: &str) -> String {
+    /// Starts the database in this directory with an `archive_command` that calls pgBackRest.
+    fn serve_archiving(&self, database: &str) -> PostgresServer {
         let program = std::env::var("MATRIARCH_PGBACKREST").unwrap();
         let configuration = self.path(&format!("{database}.pgbackrest/pgbackrest.conf"));
-        format!("{program}/pgbackrest --config={} --stanza=postgres archive-push %p", configuration.display())
-    }
-
-    fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let output = Command::new(self.programs.join(program)).args(arguments).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{program}: {said}");
-        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+        let push = format!(
+            "{program}/pgbackrest --config={} --stanza=postgres archive-push %p",
+            configuration.display()
+        );
+        self.serve(database, &[("archive_mode", "always"), ("archive_command", &push)])
     }
 
     fn initdb(&self, database: &str) {
-        let data = self.path(database);
-        self.run("initdb", &["-D", data.to_str().unwrap(), "-U", "postgres", "--wal-segsize=4", "--no-sync"]);
+        let mut initdb = Command::new(self.programs.join("initdb"));
+        initdb.arg("-D").arg(self.path(database)).args(["-U", "postgres", "--wal-segsize=4", "--no-sync"]);
+        let output = initdb.output().unwrap();
+        assert!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    fn serve(&self, database: &str, parameters: &[(&str, &str)]) -> Running {
+    fn serve(&self, database: &str, parameters: &[(&str, &str)]) -> PostgresServer {
         let mut server = Command::new(self.programs.join("postgres"));
         server.arg("-D").arg(self.path(database)).args(["-c", "listen_addresses="]);
         server.arg("-c").arg(format!("unix_socket_directories={}", self.directory.path().display()));
         for (name, value) in parameters {
             server.arg("-c").arg(format!("{name}={value}"));
         }
-        Running(server.spawn().unwrap())
+        PostgresServer(server.spawn().unwrap())
     }
 
-    /// One value, once the server answers.
+    /// Retries a query until it succeeds, and returns its result.
     fn query(&self, sql: &str) -> String {
         let begun = Instant::now();
         loop {
@@ -163,28 +158,25 @@ impl World {
             if output.status.success() {
                 return String::from_utf8_lossy(&output.stdout).trim().to_owned();
             }
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(begun.elapsed() < BOUND, "{sql}: {said}");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(begun.elapsed() < TIMEOUT, "{sql}: {stderr}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
-struct Running(Child);
+struct PostgresServer(Child);
 
-impl Running {
+impl PostgresServer {
     fn stop(mut self) {
-        // Not with `kill`, which some images lack.
-        rustix::process::kill_process(
-            rustix::process::Pid::from_child(&self.0),
-            rustix::process::Signal::INT,
-        )
-        .unwrap();
+        // Some images lack the `kill` program.
+        kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
         self.0.wait().unwrap();
     }
 }
 
-/// Looks for secrets in what every user of the machine sees of a process, until told to end.
+/// Searches the command lines of all processes, and the environment of pgBackRest, for secrets until `end` is
+/// set.
 fn watch_processes(end: &AtomicBool) -> Vec<String> {
     let mut found = Vec::new();
     while !end.load(Ordering::Relaxed) {
@@ -193,7 +185,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // The store gets its own key as a variable.
+            // Other environments are ignored, because the S3 server gets its own key in a variable.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);
@@ -206,24 +198,24 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_archived_and_backed_up_is_restored() {
-    let Some(world) = World::start() else { return };
-    world.initdb("one");
-    let repository = world.configure("one", &world.repository(SECRETS[0]));
-    let file = world.path("one.pgbackrest/pgbackrest.conf");
+    let Some(fixture) = BackupFixture::start() else { return };
+    fixture.initdb("one");
+    let repository = fixture.configure("one", &fixture.repository(SECRETS[0]));
+    let file = fixture.path("one.pgbackrest/pgbackrest.conf");
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(repository.info().await.unwrap(), backup::Info::default());
     repository.create_stanza().await.unwrap();
     repository.create_stanza().await.unwrap();
 
-    let running = world.serve("one", &[("archive_mode", "always"), ("archive_command", &world.push("one"))]);
-    world.query("CREATE TABLE t AS SELECT 1 AS a");
+    let running = fixture.serve_archiving("one");
+    fixture.query("CREATE TABLE t AS SELECT 1 AS a");
     let end = Arc::new(AtomicBool::new(false));
     let watching = std::thread::spawn({
         let end = Arc::clone(&end);
         move || watch_processes(&end)
     });
     repository.back_up(Kind::Full, &[]).await.unwrap();
-    world.query("INSERT INTO t VALUES (2)");
+    fixture.query("INSERT INTO t VALUES (2)");
     repository.back_up(Kind::Incremental, &[]).await.unwrap();
     end.store(true, Ordering::Relaxed);
     assert_eq!(watching.join().unwrap(), Vec::<String>::new(), "secrets are shown");
@@ -231,53 +223,48 @@ async fn what_was_archived_and_backed_up_is_restored() {
     assert_eq!(kinds(&info), [Kind::Full, Kind::Incremental]);
     assert_eq!(info.newest_timeline(), Some(1));
 
-    world.query("INSERT INTO t VALUES (3)");
-    let last = world.query("SELECT pg_walfile_name(pg_switch_wal())");
+    fixture.query("INSERT INTO t VALUES (3)");
+    let last = fixture.query("SELECT pg_walfile_name(pg_switch_wal())");
     let begun = Instant::now();
     while repository.info().await.unwrap().last_segment() != Some(last.as_str()) {
-        assert!(begun.elapsed() < BOUND, "{last} is not archived");
+        assert!(begun.elapsed() < TIMEOUT, "{last} is not archived");
     }
-    duplicates(&world, &repository, &last).await;
+    check_duplicate_pushes(&fixture, &repository, &last).await;
     running.stop();
 
-    let target = world.path("two");
+    let target = fixture.path("two");
     std::fs::create_dir(&target).unwrap();
     std::fs::set_permissions(&target, PermissionsExt::from_mode(0o700)).unwrap();
-    let copy = world.configure("two", &world.repository(SECRETS[0]));
+    let copy = fixture.configure("two", &fixture.repository(SECRETS[0]));
     copy.restore(&info.last_backup().unwrap().label, 1, &target).await.unwrap();
     let exit_code = |repository: &PgBackRest| {
         let command =
             repository.strict_restore_command().replace("%f", "00000009.history").replace("%p", "file");
-        std::process::Command::new("sh")
-            .args(["-c", &command])
-            .current_dir(&target)
-            .output()
-            .unwrap()
-            .status
-            .code()
+        Command::new("sh").args(["-c", &command]).current_dir(&target).output().unwrap().status.code()
     };
     assert_eq!(exit_code(&copy), Some(1), "a file that was never archived ends the archive");
-    assert_eq!(exit_code(&world.configure("two", &world.repository("another key"))), Some(126));
-    let restore = world.configure("two", &world.repository(SECRETS[0])).strict_restore_command();
-    let running = world.serve("two", &[("restore_command", &restore), ("recovery_target_timeline", "1")]);
+    assert_eq!(exit_code(&fixture.configure("two", &fixture.repository("another key"))), Some(126));
+    let restore = fixture.configure("two", &fixture.repository(SECRETS[0])).strict_restore_command();
+    let running = fixture.serve("two", &[("restore_command", &restore), ("recovery_target_timeline", "1")]);
     let begun = Instant::now();
-    while world.query("SELECT pg_is_in_recovery()") == "t" {
-        assert!(begun.elapsed() < BOUND, "the archive is not replayed");
+    while fixture.query("SELECT pg_is_in_recovery()") == "t" {
+        assert!(begun.elapsed() < TIMEOUT, "the archive is not replayed");
     }
-    assert_eq!(world.query("SELECT string_agg(a::text, ',' ORDER BY a) FROM t"), "1,2,3");
+    assert_eq!(fixture.query("SELECT string_agg(a::text, ',' ORDER BY a) FROM t"), "1,2,3");
     running.stop();
     assert_eq!(repository.list().await.unwrap(), ["archive", "backup"]);
-    damage_is_noticed(&world, &info.backup[0].label).await;
+    check_damage_is_noticed(&fixture, &info.backup[0].label).await;
 }
 
 /// A backup with a changed byte in the store is never restored as if it were intact.
-async fn damage_is_noticed(world: &World, full: &str) {
-    let bundle = world.path("s3/backups/here/uid/backup/postgres").join(full).join("bundle/1");
+async fn check_damage_is_noticed(fixture: &BackupFixture, full: &str) {
+    let bundle = fixture.path("s3/backups/here/uid/backup/postgres").join(full).join("bundle/1");
     let mut bytes = std::fs::read(&bundle).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
     std::fs::write(bundle, bytes).unwrap();
-    let (target, repository) = (world.path("three"), world.configure("three", &world.repository(SECRETS[0])));
+    let (target, repository) =
+        (fixture.path("three"), fixture.configure("three", &fixture.repository(SECRETS[0])));
     std::fs::create_dir(&target).unwrap();
     let message = repository.restore(full, 1, &target).await.unwrap_err().to_string();
     assert!(message.contains("is damaged"), "{message}");
@@ -287,17 +274,17 @@ fn kinds(info: &backup::Info) -> Vec<Kind> {
     info.backup.iter().map(|backup| backup.kind).collect()
 }
 
-/// Whoever removes backups without their archive pays for it for ever.
+/// The WAL of an expired backup must be removed, too, or the archive would grow forever.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_backup_takes_with_it_what_depends_on_it_and_the_archive_before_the_next() {
-    let Some(world) = World::start() else { return };
-    world.initdb("one");
-    let repository = world.configure("one", &world.repository(SECRETS[0]));
+async fn expiring_a_backup_removes_its_dependents_and_its_wal() {
+    let Some(fixture) = BackupFixture::start() else { return };
+    fixture.initdb("one");
+    let repository = fixture.configure("one", &fixture.repository(SECRETS[0]));
     repository.create_stanza().await.unwrap();
-    let running = world.serve("one", &[("archive_mode", "always"), ("archive_command", &world.push("one"))]);
+    let running = fixture.serve_archiving("one");
     let mut names = Vec::new();
     for kind in [Kind::Full, Kind::Differential, Kind::Incremental, Kind::Full, Kind::Incremental] {
-        world.query("SELECT pg_switch_wal()");
+        fixture.query("SELECT pg_switch_wal()");
         repository.back_up(kind, &[("request", "some uid")]).await.unwrap();
         let last = repository.info().await.unwrap().backup.pop().unwrap();
         assert_eq!(last.kind, kind);
@@ -320,11 +307,11 @@ async fn an_expired_backup_takes_with_it_what_depends_on_it_and_the_archive_befo
     running.stop();
 }
 
-/// The same file again is fine, and another one of its name is told apart from every other error.
-async fn duplicates(world: &World, repository: &PgBackRest, name: &str) {
-    let file = world.path("one/pg_wal").join(name);
+/// Archiving the same file again succeeds. A different file of the same name gives a distinct error.
+async fn check_duplicate_pushes(fixture: &BackupFixture, repository: &PgBackRest, name: &str) {
+    let file = fixture.path("one/pg_wal").join(name);
     repository.push(&file).await.unwrap();
-    let other = world.path(name);
+    let other = fixture.path(name);
     let mut bytes = std::fs::read(&file).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&other, bytes).unwrap();
@@ -334,31 +321,31 @@ async fn duplicates(world: &World, repository: &PgBackRest, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mistake_names_the_field_to_correct() {
-    let Some(world) = World::start() else { return };
-    world.initdb("one");
-    let right = world.repository(SECRETS[0]);
-    world.configure("one", &right).create_stanza().await.unwrap();
+    let Some(fixture) = BackupFixture::start() else { return };
+    fixture.initdb("one");
+    let right = fixture.repository(SECRETS[0]);
+    fixture.configure("one", &right).create_stanza().await.unwrap();
     let Store::S3(s3) = &right.store else { panic!("the tests use S3") };
     let with = |s3| Repository { store: Store::S3(s3), ..right.clone() };
     for (wrong, advice) in [
-        (world.repository("wrong"), "credentialsSecret"),
+        (fixture.repository("wrong"), "credentialsSecret"),
         (with(S3 { bucket: "typo".to_owned(), ..s3.clone() }), "create the bucket"),
         (with(S3 { region: "eu-west-1".to_owned(), ..s3.clone() }), "set region"),
         (Repository { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
     ] {
-        let repository = world.configure("one", &wrong);
-        // A leader begins with the first command, a restore with the second.
+        let repository = fixture.configure("one", &wrong);
+        // The first command of a leader is `stanza-create`, and that of a restore is `info`.
         for error in [repository.create_stanza().await.unwrap_err(), repository.info().await.unwrap_err()] {
             let message = error.to_string();
             assert!(message.contains(advice) && !message.contains("Headers"), "{advice}: {message}");
         }
     }
     let segment =
-        std::fs::read_dir(world.path("one/pg_wal")).unwrap().flatten().find(|it| it.path().is_file());
-    let revoked = world.configure("one", &world.repository("wrong")).push(&segment.unwrap().path()).await;
+        std::fs::read_dir(fixture.path("one/pg_wal")).unwrap().flatten().find(|it| it.path().is_file());
+    let revoked = fixture.configure("one", &fixture.repository("wrong")).push(&segment.unwrap().path()).await;
     let message = revoked.unwrap_err().to_string();
     assert!(message.contains("credentialsSecret"), "{message}");
-    world.initdb("two");
-    let message = world.configure("two", &right).create_stanza().await.unwrap_err().to_string();
+    fixture.initdb("two");
+    let message = fixture.configure("two", &right).create_stanza().await.unwrap_err().to_string();
     assert!(message.contains("another database"), "{message}");
 }

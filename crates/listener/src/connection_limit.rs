@@ -5,42 +5,43 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// The highest number of connections of one kind. A connection above it replaces the oldest one, so that none is
-/// refused.
+/// A limit on the connections of one kind. A new connection above the limit evicts the oldest one, so that no
+/// connection is refused.
 ///
-/// Kinds that must not replace each other, such as connections of members and of strangers, have a limit each.
+/// Kinds that must not evict each other, such as authenticated and unauthenticated connections, need one
+/// limit each.
 #[derive(Debug, Clone)]
-pub struct ConnectionLimit(Arc<Inner>);
+pub struct ConnectionLimit(Arc<LimitState>);
 
 #[derive(Debug)]
-struct Inner {
+struct LimitState {
     limit: usize,
-    connections: Mutex<Connections>,
+    connections: Mutex<CountedConnections>,
 }
 
 #[derive(Debug, Default)]
-struct Connections {
+struct CountedConnections {
     next_number: u64,
     /// The numbers rise with time, so the first entry is the oldest connection.
     by_age: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// One connection that counts towards a limit until this is dropped.
+/// One connection, which counts toward a limit until this value is dropped.
 #[derive(Debug)]
 pub struct ConnectionSlot {
     evicted: Arc<Notify>,
-    entry: Mutex<Entry>,
+    entry: Mutex<LimitEntry>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct LimitEntry {
     limit: ConnectionLimit,
     number: u64,
 }
 
 impl ConnectionLimit {
     pub fn new(limit: usize) -> Self {
-        Self(Arc::new(Inner { limit, connections: Mutex::default() }))
+        Self(Arc::new(LimitState { limit, connections: Mutex::default() }))
     }
 
     /// Counts a new connection, and evicts the oldest one if there are too many.
@@ -50,7 +51,7 @@ impl ConnectionLimit {
         ConnectionSlot { evicted, entry }
     }
 
-    fn add_entry(&self, evicted: &Arc<Notify>) -> Entry {
+    fn add_entry(&self, evicted: &Arc<Notify>) -> LimitEntry {
         let mut connections = lock(&self.0.connections);
         if connections.by_age.len() >= self.0.limit
             && let Some((_, oldest)) = connections.by_age.pop_first()
@@ -60,18 +61,18 @@ impl ConnectionLimit {
         let number = connections.next_number;
         connections.next_number += 1;
         connections.by_age.insert(number, Arc::clone(evicted));
-        Entry { limit: self.clone(), number }
+        LimitEntry { limit: self.clone(), number }
     }
 }
 
 impl ConnectionSlot {
-    /// Counts the connection towards another limit from now on, as its newest one.
+    /// Moves the connection to another limit, where it counts as the newest one.
     pub fn move_to(&self, limit: &ConnectionLimit) {
         let entry = limit.add_entry(&self.evicted);
         *lock(&self.entry) = entry;
     }
 
-    /// Waits until a newer connection has replaced this one, which the caller then has to close.
+    /// Waits until a newer connection has evicted this one. The caller then has to close the connection.
     pub async fn evicted(&self) {
         loop {
             self.evicted.notified().await;
@@ -83,13 +84,13 @@ impl ConnectionSlot {
     }
 }
 
-impl Entry {
+impl LimitEntry {
     fn is_counted(&self) -> bool {
         lock(&self.limit.0.connections).by_age.contains_key(&self.number)
     }
 }
 
-impl Drop for Entry {
+impl Drop for LimitEntry {
     fn drop(&mut self) {
         lock(&self.limit.0.connections).by_age.remove(&self.number);
     }
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_another_limit_replace_nobody() {
+    fn connections_of_different_limits_do_not_evict_each_other() {
         let (strangers, members) = (ConnectionLimit::new(2), ConnectionLimit::new(2));
         let (member, stranger) = (strangers.take_slot(), strangers.take_slot());
         member.move_to(&members);

@@ -21,12 +21,13 @@ use tower::ServiceExt as _;
 
 use crate::{ConnectionLimit, ConnectionSlot, accept};
 
-/// The longest time until a request's header has arrived, counted from the connection or from the previous response.
-/// Most monitoring systems send a request every minute over a kept connection, so it is longer than that.
+/// The timeout for a request's header, counted from the start of the connection or from the previous
+/// response. It is above one minute, because most monitoring systems send a request every minute over a
+/// keep-alive connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Serves for ever. At most `limit` connections are idle, and at most `limit` have a request in progress; the two kinds
-/// do not replace each other. Handlers can extract [`ConnectInfo`].
+/// Serves forever. At most `limit` connections are idle, and at most `limit` have a request in progress. The
+/// two kinds do not evict each other. Handlers can extract [`ConnectInfo`].
 pub async fn serve(listener: TcpListener, router: Router, limit: usize) -> Infallible {
     let limits = Limits { idle: ConnectionLimit::new(limit), busy: ConnectionLimit::new(limit) };
     loop {
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_connections_end_no_answer_and_long_answers_keep_nobody_out() {
+    async fn only_a_new_request_evicts_a_busy_connection() {
         let at = start_server().await;
         let mut waiting = connect(at, LIMIT).await;
         for stream in &mut waiting {
@@ -196,14 +197,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_asks_nothing_ends() {
+    async fn a_connection_without_requests_is_closed() {
         let at = start_server().await;
         let mut silent = TcpStream::connect(at).await.unwrap();
         let mut kept = TcpStream::connect(at).await.unwrap();
         await_response(&mut kept).await;
         for stream in [&mut silent, &mut kept] {
             let ended = timeout(2 * HEADER_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
-            assert!(ended.is_ok(), "it is hung up on");
+            assert!(ended.is_ok(), "the connection is closed");
         }
     }
 }

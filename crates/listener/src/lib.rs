@@ -1,8 +1,8 @@
 //! Listeners that idle connections cannot exhaust.
 //!
-//! Any pod of a Kubernetes cluster may connect to any other, and the kubelet restarts a container whose probe waits
-//! behind idle connections. So a listener here always accepts, and closes its oldest connection when it has too many
-//! ([`ConnectionLimit`]). [`http::serve`] is an HTTP server that does so.
+//! Any pod of a Kubernetes cluster may connect to any other, and the kubelet restarts a container whose probe
+//! waits behind idle connections. So a listener here always accepts, and closes its oldest connection when it
+//! has too many ([`ConnectionLimit`]). [`http::serve`] is an HTTP server that does so.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -17,21 +17,21 @@ pub mod http;
 pub use bind::{bind, bind_std};
 pub use connection_limit::{ConnectionLimit, ConnectionSlot};
 
-/// Pause after an error of the listener itself, such as too many open files.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// The pause after an error of the listener itself, such as too many open files.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits for the next connection. No error ends the listener.
+/// Waits for the next connection, retrying after any error.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
-        // Let the tasks of accepted connections run first, so that a request that has arrived is answered before a
-        // burst of newer connections evicts its connection.
+        // Let the tasks of accepted connections run first, so that a request that has arrived is answered
+        // before a burst of newer connections evicts its connection.
         tokio::task::yield_now().await;
         match listener.accept().await {
             Ok(accepted) => return accepted,
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             }
         }
     }

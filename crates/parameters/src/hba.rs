@@ -1,9 +1,12 @@
-//! The rules for users' lines of `pg_hba.conf`.
+//! Validates the lines that users add to `pg_hba.conf`.
 //!
-//! Admission, the operator and the agent all validate lines with this module. A line must never become two lines, read
-//! another file, or open the Unix socket, which is reserved for the agent. `pg_hba_file_rules` shows whether PostgreSQL
-//! accepts the rest. [`with_password`] protects the superuser from a permissive line, and [`references`] finds options
-//! whose value is in a Secret. Tested by `tests/servers/gate.rs` of the crate `postgres`, too.
+//! Admission, the operator and the agent all validate lines with this module. A line must never become two
+//! lines, read another file, or open the Unix socket, which is reserved for the agent. Everything else is
+//! left to PostgreSQL, which reports errors in `pg_hba_file_rules`.
+//!
+//! [`with_password`] protects the superuser from a permissive line, and [`references`] finds options whose
+//! value is in a Secret. `tests/servers/gate.rs` of the crate `postgres` tests these rules with a real
+//! server.
 
 mod secret;
 
@@ -54,10 +57,7 @@ impl std::fmt::Display for Refused {
     }
 }
 
-/// Checks one line.
-///
-/// # Errors
-/// If users may not write this line.
+/// Checks that users may write this line.
 pub fn check(line: &str) -> Result<(), Refused> {
     if line.chars().any(|c| c.is_control() && c != '\t') {
         return Err(Refused::Control);
@@ -77,56 +77,57 @@ pub fn check(line: &str) -> Result<(), Refused> {
     }
 }
 
-/// Methods that reject the superuser, or require its own password or a certificate of the cluster's authority.
-const STRICT: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
+/// Methods that reject the superuser, or require its own password or a certificate of the cluster's
+/// authority.
+const STRICT_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
-/// Returns a line to put before this one, so that `superuser` needs its password when it connects from the same
-/// addresses. `None` if this line is strict enough already, or cannot match that role.
+/// Returns a line to put before this one, so that `superuser` needs its password when it connects from the
+/// same addresses. `None` if this line is strict enough already, or cannot match that role.
 pub fn with_password(line: &str, superuser: &str) -> Option<String> {
-    let Parts { whom, method, options } = parts(line)?;
-    if !whom.get(ROLES)?.iter().any(|role| role.may_mean(superuser)) {
+    let HbaFields { selectors, method, options } = parts(line)?;
+    if !selectors.get(ROLES)?.iter().any(|role| role.may_match(superuser)) {
         return None;
     }
-    if method.iter().all(|method| STRICT.contains(&method.text.as_str())) {
+    if method.iter().all(|method| STRICT_METHODS.contains(&method.text.as_str())) {
         return None;
     }
     let certificate =
         options.iter().filter(|option| option.iter().any(|one| one.text.starts_with("clientcert=")));
-    let mut line: Vec<String> = whom.iter().map(written).collect();
+    let mut line: Vec<String> = selectors.iter().map(original_text).collect();
     if let Some(roles) = line.get_mut(ROLES) {
         superuser.clone_into(roles);
     }
     line.push("scram-sha-256".to_owned());
-    line.extend(certificate.map(written));
+    line.extend(certificate.map(original_text));
     Some(line.join(" "))
 }
 
-/// A field is a list of words with commas between them.
+/// A field is a comma-separated list of words.
 type Field<'a> = Vec<Word<'a>>;
 
-struct Parts<'a> {
-    /// Type, database, roles and address, with its mask if that is a field of its own.
-    whom: Vec<Field<'a>>,
+struct HbaFields<'a> {
+    /// Type, database, roles and address, followed by the mask if it is a separate field.
+    selectors: Vec<Field<'a>>,
     method: Field<'a>,
     options: Vec<Field<'a>>,
 }
 
-/// The index of the field with the roles.
+/// The index of the roles among a line's fields.
 const ROLES: usize = 2;
 
-fn parts(line: &str) -> Option<Parts<'_>> {
-    let mut whom = fields(line);
-    let has_mask = whom.get(4)?.iter().all(Word::is_mask);
+fn parts(line: &str) -> Option<HbaFields<'_>> {
+    let mut selectors = fields(line);
+    let has_mask = selectors.get(4)?.iter().all(Word::is_mask);
     let method_at = if has_mask { 5 } else { 4 };
-    if whom.len() <= method_at {
+    if selectors.len() <= method_at {
         return None;
     }
-    let options = whom.split_off(method_at + 1);
-    Some(Parts { method: whom.pop()?, whom, options })
+    let options = selectors.split_off(method_at + 1);
+    Some(HbaFields { method: selectors.pop()?, selectors, options })
 }
 
 /// The original text of a field.
-fn written(field: &Field<'_>) -> String {
+fn original_text(field: &Field<'_>) -> String {
     field.iter().map(|word| word.raw).collect::<Vec<_>>().join(",")
 }
 
@@ -142,14 +143,15 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// Whether this word may match the role. True for any group or pattern, since only the server can resolve them.
-    fn may_mean(&self, role: &str) -> bool {
+    /// Whether this word may match the role. True for any group or pattern, since only the server can resolve
+    /// them.
+    fn may_match(&self, role: &str) -> bool {
         self.text == role
             || self.text.starts_with('/')
             || !self.quoted && (self.text == "all" || self.text.starts_with('+'))
     }
 
-    /// Whether this is the mask of the address before it. No method consists of such characters.
+    /// Whether this word is an IP mask. No method name consists only of these characters.
     fn is_mask(&self) -> bool {
         self.text.chars().all(|c| c.is_ascii_hexdigit() || ".:xX%".contains(c))
     }
@@ -161,9 +163,9 @@ fn fields(line: &str) -> Vec<Field<'_>> {
     let mut fields = Vec::new();
     loop {
         let mut field = Vec::new();
-        while let Some((word, goes_on)) = next_word(&mut rest) {
+        while let Some((word, continues)) = next_word(&mut rest) {
             field.push(word);
-            if !goes_on {
+            if !continues {
                 break;
             }
         }
@@ -174,18 +176,18 @@ fn fields(line: &str) -> Vec<Field<'_>> {
     }
 }
 
-/// The next word, and whether a comma follows it at once, which continues the field.
+/// The next word, and whether a comma directly follows it. A comma continues the field.
 fn next_word<'a>(rest: &mut &'a str) -> Option<(Word<'a>, bool)> {
     let line = rest.trim_start_matches([' ', '\t', ',']);
     let mut word = Word::default();
     let (mut in_quotes, mut after_quote, mut any_quote) = (false, false, false);
     let (mut end, mut next) = (line.len(), line.len());
-    let mut goes_on = false;
+    let mut continues = false;
     for (at, c) in line.char_indices() {
         if !in_quotes && [' ', '\t', ',', '#'].contains(&c) {
-            goes_on = c == ',';
+            continues = c == ',';
             // A comment takes the rest of the line.
-            (end, next) = (at, if c == '#' { line.len() } else { at + usize::from(goes_on) });
+            (end, next) = (at, if c == '#' { line.len() } else { at + usize::from(continues) });
             break;
         }
         // Inside quotes, a doubled quote stands for one quote character.
@@ -201,7 +203,7 @@ fn next_word<'a>(rest: &mut &'a str) -> Option<(Word<'a>, bool)> {
     }
     word.raw = line.get(..end).unwrap_or_default();
     *rest = line.get(next..).unwrap_or_default();
-    (any_quote || !word.text.is_empty()).then_some((word, goes_on))
+    (any_quote || !word.text.is_empty()).then_some((word, continues))
 }
 
 #[cfg(test)]
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_superuser_needs_its_password_wherever_a_line_would_let_it_in_by_something_else() {
+    fn permissive_lines_still_require_the_superusers_password() {
         let own = |line| with_password(line, "postgres");
         for (line, before) in [
             ("host all all 10.0.0.0/8 trust", "host all postgres 10.0.0.0/8 scram-sha-256"),
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_stays_one_line_of_a_kind_for_users() {
+    fn only_single_host_lines_without_includes_are_accepted() {
         assert_eq!(check("hostssl all all 10.0.0.0/8 scram-sha-256"), Ok(()));
         assert_eq!(check("host\tall all all reject \t"), Ok(()));
         for (bad, why) in [

@@ -1,19 +1,21 @@
-//! The parameters that users must not set or that have a minimum, the supported major versions, and the rules for
-//! users' lines of `pg_hba.conf` ([`hba`]).
+//! The parameters that users must not set or that have a minimum, the supported major versions, and the rules
+//! for users' lines of `pg_hba.conf` ([`hba`]).
 //!
-//! The operator owns the parameters on which durability, elections, access and log parsing rely (`docs/protocol.md` §2
-//! "Settings"). The admission rules and the agent share these tables, so that they accept the same input. This is a
-//! separate crate without dependencies because neither of the two may depend on the other.
+//! The operator owns the parameters on which durability, elections, access and log parsing rely
+//! (`docs/protocol.md` §2 "Settings"). The admission rules and the agent share these tables, so that they
+//! accept the same input. This is a separate crate without dependencies because neither of the two may depend
+//! on the other.
 
 pub mod hba;
 
-/// The oldest major version of PostgreSQL that members run. The programs of 14 lack options that the agent needs, such
-/// as `initdb --locale-provider`.
+/// The oldest major version of PostgreSQL that members run. The programs of 14 lack options that the agent
+/// needs, such as `initdb --locale-provider`.
 pub const OLDEST_MAJOR: u16 = 15;
 /// The newest major version of PostgreSQL that members run.
 pub const NEWEST_MAJOR: u16 = 19;
 
-/// Parameters that users must not set to any value, in lower case and sorted. The admission rules use this list.
+/// Parameters that users must not set to any value, in lower case and sorted. The admission rules use this
+/// list.
 pub const OWNED: &[&str] = &[
     "allow_alter_system",
     "allow_in_place_tablespaces",
@@ -104,11 +106,11 @@ pub const OWNED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// The operator also owns every parameter with one of these prefixes. The API server does not check them, because its
-/// rule would have to iterate over all keys (K23).
+/// The operator also owns every parameter with one of these prefixes. The API server does not check them,
+/// because its rule would have to iterate over all keys (K23).
 ///
-/// Two prefixes are for PostgreSQL 19: `hosts_file` selects certificates by host, and `wal_sender_shutdown_timeout`
-/// would let a clean stop end before the standbys have all WAL (P23).
+/// Two prefixes are for PostgreSQL 19: `hosts_file` selects certificates by host, and
+/// `wal_sender_shutdown_timeout` would let a clean stop end before the standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",
@@ -147,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_protocol_rests_on_is_owned_in_any_case() {
+    fn parameters_that_the_protocol_needs_are_owned_regardless_of_case() {
         for name in [
             "fsync",
             "FSYNC",
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_hold_for_whatever_is_written() {
+    fn values_below_the_minimum_and_non_numbers_are_too_low() {
         assert_eq!(too_low("Max_Wal_Senders", "19"), Some(20));
         assert_eq!(too_low("max_wal_senders", "many"), Some(20));
         assert_eq!(too_low("max_wal_senders", " 20 "), None);

@@ -11,11 +11,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData,
 };
-use sha2::{Digest, Sha256};
-use std::fmt::{self, Write as _};
+use std::fmt;
 use thiserror::Error;
 
-/// How long an authority is valid: ten years. That is long because every member has to take part in its replacement.
+/// An authority is valid for ten years. Replacing it is rare on purpose, because every member has to take
+/// part.
 pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 3652);
 
 /// Certificates are valid from a little before their creation, because the clocks of nodes differ.
@@ -37,7 +37,7 @@ pub enum AuthorityError {
     ReadKey(#[source] rcgen::Error),
     #[error("cannot read the authority's certificate")]
     ReadCertificate(#[source] rcgen::Error),
-    /// Somebody replaced only one of the two in the Secret.
+    /// For example, only one of the two was replaced in the Secret.
     #[error("the authority's certificate and private key do not belong together")]
     Mismatch(#[source] tls::TlsError),
     #[error("cannot read the authority's validity")]
@@ -60,20 +60,17 @@ impl fmt::Debug for Authority {
 impl Authority {
     /// Creates the authority of `cluster` with a new key (ECDSA P-256).
     ///
-    /// The subject has the first eight digits of the key's digest. OpenSSL finds an issuer by its subject, so an
-    /// authority and its successor must have different ones.
+    /// The subject ends with the first eight hex digits of the key's digest. OpenSSL finds an issuer by its
+    /// subject, so an authority and its successor must have different subjects.
     pub fn create(cluster: &str, now: Timestamp) -> Result<Self, AuthorityError> {
-        let key = generate()?;
-        let mut subject = String::from(cluster);
-        subject.push_str(" CA ");
-        for byte in Sha256::digest(key.subject_public_key_info()).iter().take(4) {
-            let _ = write!(subject, "{byte:02x}");
-        }
+        let key = generate_key()?;
+        let digest = Fingerprint::of_der(&key.subject_public_key_info());
+        let subject = format!("{cluster} CA {:.8}", digest.to_string());
         let mut params = CertificateParams::default();
         params.distinguished_name = common_name(&subject);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (params.not_before, params.not_after) = validity::offsets(now, AUTHORITY_LIFETIME);
+        (params.not_before, params.not_after) = validity::period(now, AUTHORITY_LIFETIME);
         let certificate = params.self_signed(&key).map_err(AuthorityError::Sign)?;
         Self::from_pem(&certificate.pem(), &key.serialize_pem())
     }
@@ -104,19 +101,19 @@ impl Authority {
         self.validity
     }
 
-    /// Signs a certificate with a new key for `leaf`. It does not outlive the authority.
+    /// Issues a certificate with a new key for `leaf`. The certificate expires no later than the authority.
     pub fn issue(&self, leaf: &Leaf, now: Timestamp) -> Result<IssuedCertificate, AuthorityError> {
         let authority_key = KeyPair::from_pem(&self.key_pem).map_err(AuthorityError::ReadKey)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, authority_key)
             .map_err(AuthorityError::ReadCertificate)?;
-        let key = generate()?;
+        let key = generate_key()?;
         let params = leaf.params(now, self.validity)?;
         let certificate = params.signed_by(&key, &issuer).map_err(AuthorityError::Sign)?;
-        Ok(IssuedCertificate::new(certificate.pem(), key.serialize_pem()))
+        Ok(IssuedCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 }
 
-fn generate() -> Result<KeyPair, AuthorityError> {
+fn generate_key() -> Result<KeyPair, AuthorityError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::GenerateKey)
 }
 
@@ -136,17 +133,21 @@ mod tests {
         "2026-03-01T00:00:00Z".parse().unwrap()
     }
 
+    fn authority() -> Authority {
+        Authority::create("pg", now()).unwrap()
+    }
+
     #[test]
-    fn an_authority_survives_its_secret() {
-        let made = Authority::create("pg", now()).unwrap();
+    fn an_authority_is_read_back_from_its_pem() {
+        let made = authority();
         let read = Authority::from_pem(made.certificate_pem(), made.key_pem()).unwrap();
         assert_eq!(made.fingerprint(), read.fingerprint());
         assert!(!format!("{made:?}").contains("PRIVATE"));
     }
 
     #[test]
-    fn half_a_secret_is_refused() {
-        let (one, two) = (Authority::create("pg", now()).unwrap(), Authority::create("pg", now()).unwrap());
+    fn a_certificate_with_another_key_is_refused() {
+        let (one, two) = (authority(), authority());
         assert!(Authority::from_pem(one.certificate_pem(), two.key_pem()).is_err());
     }
 
@@ -156,14 +157,14 @@ mod tests {
             let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).unwrap();
             pem.parse_x509().unwrap().subject().to_string()
         };
-        let (one, two) = (Authority::create("pg", now()).unwrap(), Authority::create("pg", now()).unwrap());
+        let (one, two) = (authority(), authority());
         assert_ne!(subject(one.certificate_pem()), subject(two.certificate_pem()));
         assert!(subject(one.certificate_pem()).starts_with("CN=pg CA "));
     }
 
     #[test]
     fn a_leaf_is_renewed_after_two_thirds_of_its_life() {
-        let authority = Authority::create("pg", now()).unwrap();
+        let authority = authority();
         let leaf = authority.issue(&Leaf::client("postgres"), now()).unwrap();
         let day = |days: i64| now() + SignedDuration::from_hours(24 * days);
         assert!(!needs_renewal(leaf.certificate_pem(), day(59)));
@@ -175,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_leaf_does_not_outlive_its_authority() {
-        let authority = Authority::create("pg", now()).unwrap();
+        let authority = authority();
         let late = authority.validity().not_after - SignedDuration::from_hours(24);
         let leaf = authority.issue(&Leaf::client("postgres"), late).unwrap();
         assert_eq!(validity(leaf.certificate_pem()).unwrap().not_after, authority.validity().not_after);

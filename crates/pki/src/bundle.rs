@@ -1,4 +1,4 @@
-//! The authorities that a cluster trusts, published as `ca.crt`: one, or two during a rotation.
+//! The authorities that a cluster trusts, published as `ca.crt`. There is one, or two during a rotation.
 
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
@@ -69,8 +69,7 @@ impl Bundle {
     /// Reads one or more PEM certificates.
     pub fn from_pem(pem: &str) -> Result<Self, BundleError> {
         let mut bundle = Self { pems: Vec::new(), ders: Vec::new() };
-        let texts = split(pem);
-        for (index, text) in texts.into_iter().enumerate() {
+        for (index, text) in split(pem).into_iter().enumerate() {
             let der = CertificateDer::from_pem_slice(text.as_bytes())
                 .map_err(|source| BundleError::Read { index, source })?;
             x509_parser::parse_x509_certificate(&der)
@@ -85,15 +84,13 @@ impl Bundle {
 
     /// Returns the bundle with the certificates of `pem` added.
     pub fn with(&self, pem: &str) -> Result<Self, BundleError> {
-        let mut all = self.to_pem();
-        all.push_str(pem);
-        Self::from_pem(&all)
+        Self::from_pem(&(self.to_pem() + pem))
     }
 
     /// Returns the bundle with only the certificates in `wanted`.
     ///
     /// # Errors
-    /// No certificate is left, and a cluster must trust some authority.
+    /// No certificate would be left. A cluster must trust at least one authority.
     pub fn only(&self, wanted: &BTreeSet<Fingerprint>) -> Result<Self, BundleError> {
         let kept =
             self.ders.iter().zip(&self.pems).filter(|(der, _)| wanted.contains(&Fingerprint::of_der(der)));
@@ -101,7 +98,7 @@ impl Bundle {
         if ders.is_empty() { Err(BundleError::Empty) } else { Ok(Self { pems, ders }) }
     }
 
-    /// PEM, in the order in which they were added.
+    /// The certificates as PEM, in the order in which they were added.
     pub fn to_pem(&self) -> String {
         self.pems.concat()
     }
@@ -135,11 +132,17 @@ mod tests {
     use super::Bundle;
     use crate::Authority;
 
-    #[test]
-    fn a_bundle_holds_each_authority_once_and_has_one_digest_in_any_order() {
+    /// Two authorities, and a bundle with both.
+    fn old_and_new() -> (Authority, Authority, Bundle) {
         let now = "2026-03-01T00:00:00Z".parse().unwrap();
         let (old, new) = (Authority::create("pg", now).unwrap(), Authority::create("pg", now).unwrap());
         let both = Bundle::from_pem(old.certificate_pem()).unwrap().with(new.certificate_pem()).unwrap();
+        (old, new, both)
+    }
+
+    #[test]
+    fn a_bundle_holds_each_authority_once_and_has_one_digest_in_any_order() {
+        let (old, new, both) = old_and_new();
         let again = both.with(old.certificate_pem()).unwrap();
         assert_eq!(both, again);
         let other_way = Bundle::from_pem(new.certificate_pem()).unwrap().with(old.certificate_pem()).unwrap();
@@ -150,16 +153,14 @@ mod tests {
 
     #[test]
     fn a_bundle_forgets_all_but_the_wanted() {
-        let now = "2026-03-01T00:00:00Z".parse().unwrap();
-        let (old, new) = (Authority::create("pg", now).unwrap(), Authority::create("pg", now).unwrap());
-        let both = Bundle::from_pem(old.certificate_pem()).unwrap().with(new.certificate_pem()).unwrap();
+        let (_, new, both) = old_and_new();
         let only = both.only(&[new.fingerprint()].into()).unwrap();
         assert_eq!(only, Bundle::from_pem(new.certificate_pem()).unwrap());
         assert!(both.only(&[].into()).is_err());
     }
 
     #[test]
-    fn nobody_is_not_a_bundle() {
+    fn a_bundle_needs_a_valid_certificate() {
         assert!(Bundle::from_pem("").is_err());
         assert!(
             Bundle::from_pem("-----BEGIN CERTIFICATE-----\nrubbish\n-----END CERTIFICATE-----\n").is_err()

@@ -1,4 +1,4 @@
-//! Checks a server certificate that another authority has issued.
+//! Checks a server certificate that was issued by an authority other than the cluster's own.
 
 use jiff::Timestamp;
 use rustls::client::{WebPkiServerVerifier, danger::ServerCertVerifier as _};
@@ -6,7 +6,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 use crate::bundle::{Bundle, BundleError, Fingerprint};
-use crate::tls::{TlsError, identity, keys_match, provider, roots};
+use crate::tls::{TlsError, identity, provider, roots};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ForeignCertificateError {
@@ -27,7 +27,6 @@ pub fn verify_foreign_certificate(
     authorities_pem: &str,
     at: Timestamp,
 ) -> Result<String, ForeignCertificateError> {
-    keys_match(certificate_pem, key_pem)?;
     let (mut chain, _) = identity(certificate_pem, key_pem)?;
     let authorities = Bundle::from_pem(authorities_pem)?;
     chain.extend_from_slice(authorities.certificates());

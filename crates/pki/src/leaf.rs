@@ -8,29 +8,28 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 use std::fmt;
 
-/// How long a leaf certificate is valid. It is renewed after two thirds of that, so a month is left to notice a
-/// failure.
+/// How long a leaf certificate is valid. It is renewed after two thirds of that, so a month is left to notice
+/// a failure.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 
-/// The extended key usage that only peer certificates have. Numbers under 2.25 need no registration. It must never
-/// change, since members of both versions connect to each other during an upgrade.
+/// The extended key usage that only peer certificates have. OIDs under 2.25 need no registration. This OID
+/// must never change, because members of two versions connect to each other during an upgrade.
 pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leaf {
     /// PostgreSQL's server certificate. It proves host names and cannot be used to log in.
     Server {
-        /// The subject. Clients that find `names` do not verify it.
+        /// The subject. Clients verify `names` instead.
         common_name: String,
         /// DNS names and IP addresses.
         names: Vec<String>,
     },
-    /// A certificate for both ends of the peer channel, with [`PEER_USAGE`]. It proves that its owner belongs to the
-    /// cluster, but not which member it is (K10).
+    /// A certificate for both ends of the peer channel, with [`PEER_USAGE`]. It proves that its owner belongs
+    /// to the cluster, but not which member it is (K10).
     Peer {
         /// The name of the member or of the cluster.
         name: String,
-        /// DNS names.
         names: Vec<String>,
     },
     /// A client certificate for a PostgreSQL login. The common name is the role.
@@ -80,27 +79,23 @@ impl Leaf {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         let lifetime = LEAF_LIFETIME.min(authority.not_after.duration_since(now));
-        (params.not_before, params.not_after) = validity::offsets(now, lifetime);
+        (params.not_before, params.not_after) = validity::period(now, lifetime);
         Ok(params)
     }
 }
 
-/// The common name as a certificate has it. X.520 allows 64 characters, and some verifiers refuse more.
+/// Cuts a common name to the 64 characters that X.520 allows, because some verifiers refuse longer names.
 pub fn shorten_common_name(name: &str) -> &str {
     name.char_indices().nth(64).and_then(|(end, _)| name.get(..end)).unwrap_or(name)
 }
 
 /// A certificate with its private key.
 pub struct IssuedCertificate {
-    certificate_pem: String,
-    key_pem: String,
+    pub(crate) certificate_pem: String,
+    pub(crate) key_pem: String,
 }
 
 impl IssuedCertificate {
-    pub(crate) fn new(certificate_pem: String, key_pem: String) -> Self {
-        Self { certificate_pem, key_pem }
-    }
-
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }

@@ -1,8 +1,8 @@
-//! The certificate authority of each cluster, the certificates that it signs, and TLS configurations with them.
+//! The certificate authority of each cluster, the certificates that it signs, and TLS configurations with
+//! them.
 //!
-//! On the peer channel, only peer certificates of the cluster's own authority are accepted
-//! (`tls::tests::a_stranger_is_refused`, `tls::tests::a_client_certificate_is_no_peer`). A new authority signs only
-//! when every member trusts it (K10, `rotation::tests`). Private keys are never printed.
+//! The peer channel accepts only peer certificates of the cluster's own authority (`tls`). A new authority
+//! signs only once every member trusts it (`rotation`, K10). Private keys are never printed.
 //!
 //! Callers pass the time as an argument. Only TLS handshakes read the clock.
 
@@ -22,7 +22,5 @@ pub use bundle::{Bundle, BundleError, Fingerprint};
 pub use foreign::{ForeignCertificateError, verify_foreign_certificate};
 pub use leaf::{IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, shorten_common_name};
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
-pub use tls::{
-    TlsError, client_config, is_peer, keys_match, peer_client_config, peer_server_config, server_config,
-};
+pub use tls::{TlsError, keys_match, peer_client_config, peer_server_config};
 pub use validity::{Validity, ValidityError, needs_renewal, validity};

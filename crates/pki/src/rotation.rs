@@ -1,9 +1,9 @@
 //! Decides the next step when a new authority replaces an old one (K10).
 //!
-//! Members read changed Secrets late, and each at another time. So the operator publishes the new authority beside the
-//! old one and waits until *every* member trusts both. Only then does the new authority sign. The old one is trusted
-//! until no certificate that it signed is in use. Each step follows from the stored objects alone, so that an operator
-//! that restarts between two steps continues correctly.
+//! Members see a changed Secret late, and each at a different time. So the operator publishes the new
+//! authority beside the old one and waits until *every* member trusts both. Only then does the new authority
+//! sign. The old one stays trusted until no certificate that it signed is in use. Each step follows from the
+//! stored objects alone, so an operator that restarts between two steps continues correctly.
 
 use crate::bundle::Fingerprint;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +14,11 @@ pub struct RotationState {
     pub current: Fingerprint,
     /// Whether the signing authority is past two thirds of its life, or a user requested a new one.
     pub renewal_due: bool,
-    /// The successor, if there is one.
     pub next: Option<Fingerprint>,
     /// The authorities in the published bundle.
     pub bundle: BTreeSet<Fingerprint>,
-    /// The authorities that each member trusts; `None` if the member did not report them. The rotation waits for such a
-    /// member.
+    /// The authorities that each member trusts, or `None` if the member has not reported them. The rotation
+    /// waits for such a member.
     pub members: BTreeMap<String, Option<BTreeSet<Fingerprint>>>,
     /// The authorities that signed a certificate which a member uses or a Secret contains.
     pub in_use: BTreeSet<Fingerprint>,
@@ -85,14 +84,13 @@ mod tests {
     use super::{RotationState, RotationStep, next_rotation_step};
     use crate::bundle::Fingerprint;
 
-    fn print(of: u8) -> Fingerprint {
+    fn fingerprint(of: u8) -> Fingerprint {
         Fingerprint::of_der(&[of])
     }
 
-    /// Walks through a whole rotation (K10).
     #[test]
     fn a_rotation_waits_for_every_member_before_it_signs_and_for_every_leaf_before_it_forgets() {
-        let (old, new) = (print(1), print(2));
+        let (old, new) = (fingerprint(1), fingerprint(2));
         let mut seen = RotationState {
             current: old,
             renewal_due: true,
@@ -113,7 +111,7 @@ mod tests {
         assert_eq!(
             next_rotation_step(&seen),
             RotationStep::AwaitMembers(["pg-1".into()].into()),
-            "silence is not trust"
+            "pg-1 has not reported"
         );
         seen.members.insert("pg-1".into(), Some([old, new].into()));
         assert_eq!(next_rotation_step(&seen), RotationStep::SignWithSuccessor(new));

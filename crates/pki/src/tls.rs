@@ -1,7 +1,7 @@
 //! rustls configurations that trust only the bundle of one cluster.
 //!
-//! On the peer channel, both ends need a certificate with [`PEER_USAGE`]. PostgreSQL's server certificate and the
-//! client certificates of roles come from the same authority, but are refused there.
+//! On the peer channel, both ends need a certificate with [`PEER_USAGE`]. PostgreSQL's server certificate and
+//! the client certificates of roles come from the same authority, but are refused there.
 
 use crate::{bundle::Bundle, leaf::PEER_USAGE};
 use rustls::{
@@ -30,7 +30,7 @@ pub enum TlsError {
     NoCertificate,
     #[error("cannot read the private key")]
     Key(#[source] rustls_pki_types::pem::Error),
-    /// Somebody replaced only one of the two.
+    /// For example, only one of the two was replaced in the Secret.
     #[error("certificate and private key do not belong together")]
     Mismatch(#[source] RustlsError),
     #[error("cannot trust an authority of the bundle")]
@@ -43,18 +43,16 @@ pub enum TlsError {
 
 /// Checks that certificate and private key belong together. Callers do so before any reload (K10).
 pub fn keys_match(certificate_pem: &str, key_pem: &str) -> Result<(), TlsError> {
-    let (chain, key) = identity(certificate_pem, key_pem)?;
-    CertifiedKey::from_der(chain, key, &provider()).map(drop).map_err(TlsError::Mismatch)
+    identity(certificate_pem, key_pem).map(drop)
 }
 
-/// The configuration of the accepting end of the peer channel. It requires TLS 1.3 and a peer certificate of this
-/// cluster.
+/// The configuration of the accepting end of the peer channel. It requires TLS 1.3 and a peer certificate of
+/// this cluster.
 pub fn peer_server_config(
     bundle: &Bundle,
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<ServerConfig, TlsError> {
-    keys_match(certificate_pem, key_pem)?;
     let (chain, key) = identity(certificate_pem, key_pem)?;
     let webpki = WebPkiClientVerifier::builder_with_provider(roots(bundle)?, provider())
         .build()
@@ -67,14 +65,13 @@ pub fn peer_server_config(
         .map_err(TlsError::Build)
 }
 
-/// The configuration of the connecting end of the peer channel. Connections must verify the member's host name,
-/// whatever address they use (K5).
+/// The configuration of the connecting end of the peer channel. Callers connect to an IP address, but must
+/// verify the member's host name (K5).
 pub fn peer_client_config(
     bundle: &Bundle,
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<ClientConfig, TlsError> {
-    keys_match(certificate_pem, key_pem)?;
     let (chain, key) = identity(certificate_pem, key_pem)?;
     let webpki = WebPkiServerVerifier::builder_with_provider(roots(bundle)?, provider())
         .build()
@@ -88,35 +85,8 @@ pub fn peer_client_config(
         .map_err(TlsError::Build)
 }
 
-/// The configuration of a server that does not ask for client certificates.
-pub fn server_config(certificate_pem: &str, key_pem: &str) -> Result<ServerConfig, TlsError> {
-    keys_match(certificate_pem, key_pem)?;
-    let (chain, key) = identity(certificate_pem, key_pem)?;
-    ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::Build)?
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .map_err(TlsError::Build)
-}
-
-/// The configuration of a client of this cluster's servers, such as PostgreSQL. `own` is its `(certificate_pem,
-/// key_pem)`, if it has one.
-pub fn client_config(bundle: &Bundle, own: Option<(&str, &str)>) -> Result<ClientConfig, TlsError> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::Build)?
-        .with_root_certificates(roots(bundle)?);
-    let Some((certificate_pem, key_pem)) = own else {
-        return Ok(builder.with_no_client_auth());
-    };
-    keys_match(certificate_pem, key_pem)?;
-    let (chain, key) = identity(certificate_pem, key_pem)?;
-    builder.with_client_auth_cert(chain, key).map_err(TlsError::Build)
-}
-
 /// Whether the certificate has [`PEER_USAGE`]. The caller has to verify who signed it.
-pub fn is_peer(certificate: &CertificateDer<'_>) -> bool {
+fn is_peer(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let Ok(Some(usage)) = parsed.extended_key_usage() else { return false };
     usage.value.other.iter().any(|oid| oid.iter().is_some_and(|arcs| arcs.eq(PEER_USAGE)))
@@ -134,6 +104,7 @@ pub(crate) fn roots(bundle: &Bundle) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
+/// Parses a certificate chain and its private key, and checks that they belong together.
 pub(crate) fn identity(
     certificate_pem: &str,
     key_pem: &str,
@@ -145,6 +116,7 @@ pub(crate) fn identity(
         return Err(TlsError::NoCertificate);
     }
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(TlsError::Key)?;
+    CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()).map_err(TlsError::Mismatch)?;
     Ok((chain, key))
 }
 
@@ -235,18 +207,18 @@ impl ServerCertVerifier for PeerServerVerifier {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bundle, client_config, keys_match, peer_client_config, peer_server_config, server_config};
+    use super::{Bundle, identity, keys_match, peer_client_config, peer_server_config, provider, roots};
     use crate::{Authority, IssuedCertificate, Leaf, names};
     use jiff::Timestamp;
     use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
     use std::sync::Arc;
 
-    struct Cluster {
+    struct ClusterPki {
         authority: Authority,
         bundle: Bundle,
     }
 
-    impl Cluster {
+    impl ClusterPki {
         fn new() -> Self {
             let authority = Authority::create("pg", Timestamp::now()).unwrap();
             let bundle = Bundle::from_pem(authority.certificate_pem()).unwrap();
@@ -261,16 +233,23 @@ mod tests {
             self.issue(&Leaf::peer("pg", names::peer_names("pg", "shop")))
         }
 
-        fn listens(&self, with: &IssuedCertificate) -> ServerConfig {
+        fn peer_server(&self, with: &IssuedCertificate) -> ServerConfig {
             peer_server_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
         }
 
-        fn dials(&self, with: &IssuedCertificate) -> ClientConfig {
+        fn peer_client(&self, with: &IssuedCertificate) -> ClientConfig {
             peer_client_config(&self.bundle, with.certificate_pem(), with.key_pem()).unwrap()
+        }
+
+        /// An ordinary client without a certificate, which trusts the cluster's authority.
+        fn anonymous_client(&self) -> ClientConfig {
+            let builder =
+                ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+            builder.unwrap().with_root_certificates(roots(&self.bundle).unwrap()).with_no_client_auth()
         }
     }
 
-    /// A whole handshake in memory.
+    /// Runs a whole handshake in memory.
     fn handshake(client: ClientConfig, server: ServerConfig, name: &str) -> Result<(), rustls::Error> {
         let name = name.to_owned().try_into().unwrap();
         let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
@@ -294,80 +273,81 @@ mod tests {
     const POD: &str = "pg-1.pg-pods.shop.svc";
 
     #[test]
-    fn members_of_one_cluster_understand_each_other() {
-        let cluster = Cluster::new();
+    fn members_of_one_cluster_accept_each_other() {
+        let cluster = ClusterPki::new();
         let (one, two) = (cluster.peer(), cluster.peer());
-        handshake(cluster.dials(&one), cluster.listens(&two), POD).unwrap();
+        handshake(cluster.peer_client(&one), cluster.peer_server(&two), POD).unwrap();
     }
 
     #[test]
     fn a_stranger_is_refused() {
-        let (cluster, stranger) = (Cluster::new(), Cluster::new());
+        let (cluster, stranger) = (ClusterPki::new(), ClusterPki::new());
         let (ours, theirs) = (cluster.peer(), stranger.peer());
-        // The other cluster's authority signed a certificate with the names of this cluster. Either end refuses it.
-        let dials = peer_client_config(&cluster.bundle, theirs.certificate_pem(), theirs.key_pem()).unwrap();
-        assert!(handshake(dials, cluster.listens(&ours), POD).is_err());
-        let listens =
-            peer_server_config(&cluster.bundle, theirs.certificate_pem(), theirs.key_pem()).unwrap();
-        assert!(handshake(cluster.dials(&ours), listens, POD).is_err());
+        // Another authority has signed a certificate with this cluster's names. Both ends refuse it.
+        assert!(handshake(cluster.peer_client(&theirs), cluster.peer_server(&ours), POD).is_err());
+        assert!(handshake(cluster.peer_client(&ours), cluster.peer_server(&theirs), POD).is_err());
     }
 
     #[test]
     fn a_client_certificate_is_no_peer() {
-        let cluster = Cluster::new();
+        let cluster = ClusterPki::new();
         let (peer, role) = (cluster.peer(), cluster.issue(&Leaf::client("postgres")));
-        assert!(handshake(cluster.dials(&role), cluster.listens(&peer), POD).is_err());
+        assert!(handshake(cluster.peer_client(&role), cluster.peer_server(&peer), POD).is_err());
         let server = cluster.issue(&Leaf::server(names::server_names("pg", "shop", &["pgwrite"])));
-        assert!(handshake(cluster.dials(&peer), cluster.listens(&server), POD).is_err());
-        assert!(handshake(cluster.dials(&server), cluster.listens(&peer), POD).is_err());
+        assert!(handshake(cluster.peer_client(&peer), cluster.peer_server(&server), POD).is_err());
+        assert!(handshake(cluster.peer_client(&server), cluster.peer_server(&peer), POD).is_err());
     }
 
     #[test]
-    fn nobody_without_a_certificate_gets_in() {
-        let cluster = Cluster::new();
-        let anonymous = client_config(&cluster.bundle, None).unwrap();
-        assert!(handshake(anonymous, cluster.listens(&cluster.peer()), POD).is_err());
+    fn a_client_without_a_certificate_is_refused() {
+        let cluster = ClusterPki::new();
+        assert!(handshake(cluster.anonymous_client(), cluster.peer_server(&cluster.peer()), POD).is_err());
     }
 
     #[test]
     fn a_peer_of_another_name_is_refused() {
-        let cluster = Cluster::new();
+        let cluster = ClusterPki::new();
         let (one, two) = (cluster.peer(), cluster.peer());
-        assert!(handshake(cluster.dials(&one), cluster.listens(&two), "pg-1.other-pods.shop.svc").is_err());
+        assert!(
+            handshake(cluster.peer_client(&one), cluster.peer_server(&two), "pg-1.other-pods.shop.svc")
+                .is_err()
+        );
     }
 
     #[test]
     fn during_a_rotation_both_authorities_are_trusted() {
-        let (old, new) = (Cluster::new(), Cluster::new());
+        let (old, new) = (ClusterPki::new(), ClusterPki::new());
         let both = Bundle::from_pem(&(old.bundle.to_pem() + &new.bundle.to_pem())).unwrap();
         let (one, two) = (old.peer(), new.peer());
-        let dials = peer_client_config(&both, one.certificate_pem(), one.key_pem()).unwrap();
-        let listens = peer_server_config(&both, two.certificate_pem(), two.key_pem()).unwrap();
-        handshake(dials, listens, POD).unwrap();
+        let client = peer_client_config(&both, one.certificate_pem(), one.key_pem()).unwrap();
+        let server = peer_server_config(&both, two.certificate_pem(), two.key_pem()).unwrap();
+        handshake(client, server, POD).unwrap();
     }
 
     #[test]
     fn an_expired_peer_is_refused() {
-        let cluster = Cluster::new();
+        let cluster = ClusterPki::new();
         let long_ago = Timestamp::now() - jiff::SignedDuration::from_hours(24 * 91);
         let leaf = Leaf::peer("pg", names::peer_names("pg", "shop"));
         let expired = cluster.authority.issue(&leaf, long_ago).unwrap();
-        assert!(handshake(cluster.dials(&cluster.peer()), cluster.listens(&expired), POD).is_err());
+        assert!(handshake(cluster.peer_client(&cluster.peer()), cluster.peer_server(&expired), POD).is_err());
     }
 
     #[test]
     fn ordinary_clients_verify_services() {
-        let cluster = Cluster::new();
+        let cluster = ClusterPki::new();
         let server = cluster.issue(&Leaf::server(names::server_names("pg", "shop", &["pgwrite"])));
+        let (chain, key) = identity(server.certificate_pem(), server.key_pem()).unwrap();
+        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let config = builder.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap();
         for name in ["pgwrite", "pgwrite.shop.svc", "pg-2.pg-pods.shop.svc.cluster.local", "localhost"] {
-            let listens = server_config(server.certificate_pem(), server.key_pem()).unwrap();
-            handshake(client_config(&cluster.bundle, None).unwrap(), listens, name).unwrap();
+            handshake(cluster.anonymous_client(), config.clone(), name).unwrap();
         }
     }
 
     #[test]
     fn a_key_of_another_certificate_is_noticed() {
-        let cluster = Cluster::new();
+        let cluster = ClusterPki::new();
         let (one, two) = (cluster.peer(), cluster.peer());
         keys_match(one.certificate_pem(), one.key_pem()).unwrap();
         assert!(keys_match(one.certificate_pem(), two.key_pem()).is_err());

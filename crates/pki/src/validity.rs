@@ -1,4 +1,4 @@
-//! The time in which a certificate is valid, and when it is renewed.
+//! The validity period of a certificate, and when the certificate is renewed.
 
 use crate::authority::BACKDATED;
 use jiff::{SignedDuration, Timestamp};
@@ -39,13 +39,13 @@ pub fn validity(pem: &str) -> Result<Validity, ValidityError> {
     })
 }
 
-/// Whether the certificate is past two thirds of its life. One that cannot be read needs renewal, too.
+/// Whether the certificate is past two thirds of its life. An unreadable certificate needs renewal, too.
 pub fn needs_renewal(pem: &str, now: Timestamp) -> bool {
     validity(pem).map_or(true, |validity| now >= validity.renew_from())
 }
 
-/// Returns `(not_before, not_after)` in the type of the library that encodes certificates, in whole seconds.
-pub(crate) fn offsets<T>(now: Timestamp, lifetime: SignedDuration) -> (T, T)
+/// Returns `(not_before, not_after)` for a new certificate, in whole seconds and in rcgen's time type.
+pub(crate) fn period<T>(now: Timestamp, lifetime: SignedDuration) -> (T, T)
 where
     T: From<std::time::SystemTime>,
 {

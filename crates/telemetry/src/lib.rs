@@ -1,9 +1,9 @@
 //! Logs, metrics and error reports of every binary.
 //!
-//! A process logs one JSON object per line, or compact lines if standard error is a terminal. A log line that cannot be
-//! written never fails the caller.
+//! A process logs one JSON object per line, or compact lines if standard error is a terminal. A log line that
+//! cannot be written never fails the caller.
 
-pub mod log;
+mod log;
 pub mod metrics;
 mod report;
 

@@ -1,48 +1,30 @@
 //! Structured logs on standard error.
 //!
-//! The filter comes from `MATRIARCH_LOG`, then `RUST_LOG` (syntax of [`tracing_subscriber::EnvFilter`]), then the
-//! caller's default. If it cannot be parsed, the process prints that and uses the default, because a typo in an
-//! environment variable must not stop a database.
+//! The filter comes from `MATRIARCH_LOG`, then `RUST_LOG` (syntax of [`tracing_subscriber::EnvFilter`]), then
+//! the default. If a filter cannot be parsed, the process prints a warning and tries the next one, because a
+//! typo in an environment variable must not stop a database.
 
 use std::io::IsTerminal;
-use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 /// The environment variables with the filter. The first one that is set applies.
-pub const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
+const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
 /// The filter if no variable is set. It limits libraries to warnings and errors.
-pub const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
+const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
 
-/// A subscriber was already installed in this process.
-#[derive(Debug)]
-pub struct AlreadyInstalled;
-
-impl std::fmt::Display for AlreadyInstalled {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a log subscriber is already installed")
+/// Installs the process's log subscriber. Call it once, first thing in `main`.
+pub fn init() -> Result<(), TryInitError> {
+    let builder = tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter());
+    if std::io::stderr().is_terminal() {
+        builder.compact().finish().try_init()
+    } else {
+        builder.json().flatten_event(true).with_current_span(true).with_span_list(false).finish().try_init()
     }
 }
 
-impl std::error::Error for AlreadyInstalled {}
-
-/// Installs the process's log subscriber. Call it once, first thing in `main`.
-pub fn init() -> Result<(), AlreadyInstalled> {
-    init_with(DEFAULT_FILTER, !std::io::stderr().is_terminal())
-}
-
-/// Like [`init`], but with the caller's default filter and format.
-pub fn init_with(default_filter: &str, json: bool) -> Result<(), AlreadyInstalled> {
-    let builder =
-        tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter(default_filter));
-    let installed = if json {
-        builder.json().flatten_event(true).with_current_span(true).with_span_list(false).finish().try_init()
-    } else {
-        builder.compact().finish().try_init()
-    };
-    installed.map_err(|_| AlreadyInstalled)
-}
-
-fn filter(default_filter: &str) -> EnvFilter {
+fn filter() -> EnvFilter {
     for variable in FILTER_VARIABLES {
         let Ok(text) = std::env::var(variable) else { continue };
         if text.trim().is_empty() {
@@ -52,9 +34,9 @@ fn filter(default_filter: &str) -> EnvFilter {
             Ok(filter) => return filter,
             Err(error) => {
                 let error = crate::report(&error);
-                eprintln!("{variable}={text:?} is not a log filter ({error}); using {default_filter:?}");
+                eprintln!("{variable}={text:?} is not a log filter ({error}); using {DEFAULT_FILTER:?}");
             }
         }
     }
-    EnvFilter::new(default_filter)
+    EnvFilter::new(DEFAULT_FILTER)
 }

@@ -1,7 +1,7 @@
 //! The registry of a process's metrics and its text form for `/metrics`.
 //!
-//! Names are `matriarch_<noun>_<unit>[_total]`. Labels have a fixed set of values, such as reasons and kinds, and never
-//! names of objects, so that the number of series stays small.
+//! Names are `matriarch_<noun>_<unit>[_total]`. Labels have a fixed set of values, such as reasons and kinds,
+//! and never names of objects, so that the number of series stays small.
 
 use prometheus_client::{
     encoding::text::encode,
@@ -12,10 +12,7 @@ use prometheus_client::{
 /// The `Content-Type` of [`Metrics::text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The prefix of every metric's name.
-pub const PREFIX: &str = "matriarch";
-
-/// The metrics of one process. They are registered at its start and only read afterwards.
+/// The metrics of one process. They are all registered when the process starts.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -24,14 +21,13 @@ pub struct Metrics {
 impl Metrics {
     /// Creates a registry with only `matriarch_build_info{component, version}`.
     pub fn new(component: &'static str, version: &'static str) -> Self {
-        let mut registry = Registry::with_prefix(PREFIX);
+        let mut registry = Registry::with_prefix("matriarch");
         let build = Family::<Vec<(&'static str, &'static str)>, Gauge>::default();
         build.get_or_create(&vec![("component", component), ("version", version)]).set(1);
         registry.register("build_info", "the running component and its version, always 1", build);
         Self { registry }
     }
 
-    /// The registry, in which each component registers its metrics.
     pub fn registry_mut(&mut self) -> &mut Registry {
         &mut self.registry
     }

@@ -1,6 +1,7 @@
 //! The client that asks one member a question, and accepts an answer only from a member of the cluster (K10).
 //!
-//! It connects to an address and does not use DNS (K5). The host name is only compared with the certificate.
+//! The client connects to an IP address and does not use DNS (K5). The host name is only compared with the
+//! certificate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,8 +39,8 @@ pub enum AskError {
     Connect(#[source] io::Error),
     #[error("does not prove that it is a member")]
     Handshake(#[source] io::Error),
-    /// The member closed the connection, because it does not know the question or does not trust the client, or it sent
-    /// something else.
+    /// The member sent something other than an answer, or closed the connection because it does not know the
+    /// question or does not trust the client.
     #[error("does not answer the question")]
     Answer(#[source] io::Error),
     #[error("does not answer in time")]
@@ -52,8 +53,8 @@ pub struct MemberClient {
 }
 
 impl MemberClient {
-    /// Creates a client with a peer certificate and key of the cluster, which trusts the authorities of `bundle`. All
-    /// are PEM.
+    /// Creates a client that presents this peer certificate and trusts the authorities in `bundle`. All
+    /// arguments are PEM.
     ///
     /// # Errors
     /// A certificate or the key cannot be read, or they do not belong together.
@@ -65,11 +66,11 @@ impl MemberClient {
         Ok(Self { client: Arc::new(client) })
     }
 
-    /// Asks the member with this host name at this address. If another member of the cluster has the address by now,
-    /// that one answers, and its answer has its name.
+    /// Asks the member with this host name at this address. If the address now belongs to another member of
+    /// the cluster, that member answers. The answer names the member that gave it.
     ///
     /// # Errors
-    /// There is no answer. That says nothing about the member's copy.
+    /// The member did not answer. The caller can conclude nothing about the member's copy of the record.
     pub async fn ask(&self, host: &str, at: SocketAddr, question: Question) -> Result<Answer, AskError> {
         timeout(ANSWER_TIMEOUT, self.connect_and_ask(host, at, question))
             .await

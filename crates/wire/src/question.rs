@@ -1,7 +1,7 @@
-//! The question that a connection may begin with instead of an announcement, and its answer.
+//! The question that a client may send on the peer channel instead of announcements, and its answer.
 //!
-//! An agent that does not know a question closes the connection. So a new kind of answer needs a new question, and the
-//! form of an existing answer never changes.
+//! An agent that does not know a question closes the connection. So a new kind of answer needs a new
+//! question, and the form of an existing answer never changes.
 
 use ha::Kept;
 use serde::{Deserialize, Serialize};
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "question", rename_all = "camelCase")]
 pub enum Question {
-    /// Asks the member for its copy of the lost record (§2).
+    /// Asks the member for its copy of the record, after the Lease that stored the record was deleted (§2).
     LostRecord,
 }
 
 impl Question {
-    /// Reads the question from a frame; `None` if the frame has something else.
+    /// Returns `None` if the frame holds anything other than a known question.
     pub fn from_frame(frame: &[u8]) -> Option<Self> {
         serde_json::from_slice(frame).ok()
     }
@@ -24,8 +24,8 @@ impl Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Answer {
-    /// The member's copy. `None` if the member still finds the record or writes to it, or if its driver does not run:
-    /// then it cannot say that the record is lost.
+    /// The member's copy of the record. `None` if the member cannot confirm that the record is lost: it still
+    /// finds the record, is writing to it, or its main loop does not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
 }
@@ -41,7 +41,7 @@ mod tests {
     };
 
     #[test]
-    fn an_announcement_or_a_later_question_is_none() {
+    fn announcements_and_unknown_questions_are_not_parsed_as_questions() {
         let asked = serde_json::to_vec(&Question::LostRecord).unwrap();
         assert_eq!(asked, br#"{"question":"lostRecord"}"#);
         assert_eq!(Question::from_frame(&asked), Some(Question::LostRecord));
@@ -52,7 +52,8 @@ mod tests {
         assert_eq!(nothing, Answer { kept: None });
     }
 
-    /// Uses the longest names that Kubernetes accepts, the largest numbers, and more members than a cluster can have.
+    /// Uses the longest names that Kubernetes accepts, the largest numbers, and more members than a cluster
+    /// can have.
     #[test]
     fn the_longest_record_fits_and_comes_back_as_it_was() {
         let member = |n: u64| MemberId {

@@ -1,4 +1,5 @@
-//! Questions and answers of released versions: during an upgrade an operator asks agents of another version.
+//! Checks the questions and answers of released versions, because during an upgrade the operator asks agents
+//! of another version.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -14,7 +15,7 @@ fn framed(message: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn frames() {
+async fn released_frames_are_read() {
     assert_eq!(frame::encode(&"x").unwrap(), framed("\"x\""));
     for folder in ["questions", "answers", "announcements"] {
         for sample in samples(folder) {
@@ -26,7 +27,7 @@ async fn frames() {
 }
 
 #[test]
-fn questions() {
+fn released_questions_are_understood() {
     for sample in samples("questions") {
         assert_kept::<Question>(&sample, &text(&sample));
         assert!(Question::from_frame(text(&sample).as_bytes()).is_some());
@@ -34,7 +35,7 @@ fn questions() {
 }
 
 #[test]
-fn answers() {
+fn released_answers_are_understood() {
     for sample in samples("answers") {
         assert_kept::<Answer>(&sample, &text(&sample));
     }

@@ -1,19 +1,18 @@
-//! Options of users' lines whose value is in a Secret: `ldapbindpasswd=$(bind-password)`.
+//! Options in users' `pg_hba.conf` lines whose value is in a Secret, such as
+//! `ldapbindpasswd=$(bind-password)`.
 //!
-//! In `pg_hba.conf`, such an option is replaced by the name of a file. Only options that accept any text are supported,
-//! so that a changed Secret can neither make `pg_hba.conf` invalid nor leak into an error message. A value must never
-//! be able to add anything to its line.
+//! In `pg_hba.conf`, such an option is replaced by the name of a file. Only options that accept any text are
+//! supported, so that a changed Secret can neither make `pg_hba.conf` invalid nor leak into an error message.
+//! A value must never be able to add anything to its line.
 
-use super::{Parts, Refused, Word, parts, written};
+use super::{HbaFields, Refused, Word, original_text, parts};
 
-/// The option whose value is itself a list. Each reference in there is one item.
-const LIST: &str = "radiussecrets";
-/// The options that hold a password.
-const PASSWORDS: [&str; 2] = ["ldapbindpasswd", LIST];
-/// The options that may take their value from the Secret.
-const OPTIONS: [&str; 3] = ["ldapbinddn", "ldapbindpasswd", LIST];
+/// The only option whose value is a list. Each reference in the list is one item.
+const LIST_OPTION: &str = "radiussecrets";
+const PASSWORD_OPTIONS: [&str; 2] = ["ldapbindpasswd", LIST_OPTION];
+const SUPPORTED_OPTIONS: [&str; 3] = ["ldapbinddn", "ldapbindpasswd", LIST_OPTION];
 /// The length limit of a reference. It is used as a file name, which may have at most 255 bytes.
-const LONGEST: usize = 200;
+const MAX_REFERENCE_LENGTH: usize = 200;
 
 /// An option that takes its value from the Secret. `Display` gives the form that users write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,23 +31,28 @@ impl std::fmt::Display for Reference {
 }
 
 impl Reference {
-    /// The option of this word, if it takes its value from the Secret.
+    /// Parses a word. Returns `None` unless the word is an option that takes its value from the Secret.
     fn of(word: &Word<'_>) -> Result<Option<Self>, Refused> {
         let Some((option, value)) = word.text.split_once('=') else { return Ok(None) };
         if !value.contains("$(") {
             return Ok(None);
         }
-        let items = if option == LIST { value.split(',').map(str::trim).collect() } else { vec![value] };
+        let items =
+            if option == LIST_OPTION { value.split(',').map(str::trim).collect() } else { vec![value] };
         let keys: Option<Vec<String>> = items.into_iter().map(key).collect();
-        let option = OPTIONS.into_iter().find(|it| *it == option);
+        let option = SUPPORTED_OPTIONS.into_iter().find(|it| *it == option);
         let (Some(option), Some(keys)) = (option, keys) else { return Err(Refused::Reference) };
         let reference = Self { option, keys };
-        if reference.to_string().len() > LONGEST { Err(Refused::LongKey) } else { Ok(Some(reference)) }
+        if reference.to_string().len() > MAX_REFERENCE_LENGTH {
+            Err(Refused::LongKey)
+        } else {
+            Ok(Some(reference))
+        }
     }
 
     /// The option with the values of its keys, as PostgreSQL reads it from a file.
     pub fn with_values(&self, values: &[&str]) -> String {
-        let value = if self.option == LIST {
+        let value = if self.option == LIST_OPTION {
             values.iter().copied().map(quote).collect::<Vec<_>>().join(",")
         } else {
             values.concat()
@@ -77,33 +81,33 @@ pub fn references(line: &str) -> Result<Vec<Reference>, Refused> {
     options.iter().flatten().filter_map(|word| Reference::of(word).transpose()).collect()
 }
 
-/// Replaces each reference in the line by its file. If a file is missing, the line becomes a `reject` line, because
-/// leaving it out would let its clients fall through to the next matching line.
+/// Replaces each reference in the line by its file. If a file is missing, the line becomes a `reject` line,
+/// because leaving it out would let its clients fall through to the next matching line.
 pub fn resolve(line: &str, file: impl Fn(&Reference) -> Option<String>) -> String {
     if references(line).is_ok_and(|references| references.is_empty()) {
         return line.to_owned();
     }
-    let Some(Parts { whom, method, options }) = parts(line) else { return line.to_owned() };
+    let Some(HbaFields { selectors, method, options }) = parts(line) else { return line.to_owned() };
     let word = |word: &Word<'_>| match Reference::of(word) {
         Ok(Some(reference)) => file(&reference).map(|file| format!("@{}", quote(&file))),
         Ok(None) => Some(word.raw.to_owned()),
         Err(_) => None,
     };
     let options: Option<Vec<String>> = options.iter().flatten().map(word).collect();
-    let mut line: Vec<String> = whom.iter().map(written).collect();
+    let mut line: Vec<String> = selectors.iter().map(original_text).collect();
     match options {
-        Some(options) => line.extend(std::iter::once(written(&method)).chain(options)),
+        Some(options) => line.extend(std::iter::once(original_text(&method)).chain(options)),
         None => line.push("reject".to_owned()),
     }
     line.join(" ")
 }
 
-/// The option of a line that has a password in clear text.
+/// Returns the name of the line's first option that holds a password in clear text.
 pub fn clear_text(line: &str) -> Option<&'static str> {
     let options = parts(line)?.options;
     options.iter().flatten().find_map(|word| {
         let (option, _) = word.text.split_once('=')?;
-        let password = PASSWORDS.into_iter().find(|it| *it == option)?;
+        let password = PASSWORD_OPTIONS.into_iter().find(|it| *it == option)?;
         matches!(Reference::of(word), Ok(None)).then_some(password)
     })
 }
@@ -154,7 +158,7 @@ mod tests {
         let value = r#"a "b", c\ #d$(k)\"#;
         assert_eq!(one("ldapbindpasswd").with_values(&[value]), r#"ldapbindpasswd="a ""b"", c\ #d$(k)\""#);
         // Items are quoted twice, because PostgreSQL parses the option first and then the list in it.
-        assert_eq!(one(LIST).with_values(&["a,b", "c\"d"]), r#"radiussecrets="""a,b"",""c""""d""""#);
+        assert_eq!(one(LIST_OPTION).with_values(&["a,b", "c\"d"]), r#"radiussecrets="""a,b"",""c""""d""""#);
     }
 
     #[test]
