@@ -1,8 +1,8 @@
 //! Reads samples that released versions wrote, to test that the current code can still read them.
 //!
-//! A format is compatible if the current type parses every sample and serialises it again without loss. A renamed or
-//! retyped field fails this round trip. Each package includes this file by its path, since cargo runs tests in the
-//! package's directory.
+//! A format is compatible if the current type parses every sample and serializes it again without loss. A
+//! renamed or retyped field fails this round trip. Each package includes this file by its path, and cargo
+//! runs tests in the package's directory.
 
 #![allow(dead_code, reason = "each package reads its part")]
 
@@ -43,7 +43,8 @@ pub(crate) fn parse<T: DeserializeOwned>(sample: &Path, text: &str) -> T {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{}: {error}", sample.display()))
 }
 
-/// Reads `text`, which is in the file `sample`, and asserts that today's type loses nothing of it. Returns the value.
+/// Parses `text`, which comes from the file `sample`, and asserts that the current type serializes it again
+/// without loss. Returns the value.
 pub(crate) fn assert_kept<T: DeserializeOwned + Serialize>(sample: &Path, text: &str) -> T {
     let value: T = parse(sample, text);
     let today = serde_json::to_value(&value).expect("what was read can be written");

@@ -1,8 +1,8 @@
-//! A small API server with everything that agents use: named objects, lists and watches by name, compare-and-swap,
-//! merge patches, and server-side apply of a status.
+//! A small fake API server with everything that agents use: named objects, lists and watches by name,
+//! compare-and-swap, merge patches, and server-side apply of a status.
 //!
-//! Each server is one namespace with one cluster. As on a real API server, a write that changes nothing keeps the
-//! resourceVersion, and a watch never misses an event.
+//! Each server is one namespace with one cluster. As on a real API server, a write that changes nothing keeps
+//! the resourceVersion, and a watch never misses an event.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,29 +17,29 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// The server. Cheap to clone; ends with the runtime.
+/// A handle to the server. It is cheap to clone, and the server runs until the runtime ends.
 #[derive(Clone)]
 pub struct ApiServer {
     pub at: SocketAddr,
-    store: Arc<Store>,
+    store: Arc<ObjectStore>,
 }
 
-struct Store {
-    state: Mutex<Content>,
+struct ObjectStore {
+    state: Mutex<StoreContent>,
     version: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Content {
+struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
-    events: Vec<Event>,
-    /// The last write of each writer, by verb and resource.
+    events: Vec<WatchEvent>,
+    /// A description of the last write, by writer and by "verb resource".
     last_writes: BTreeMap<(String, String), String>,
 }
 
 #[derive(Clone)]
-struct Event {
+struct WatchEvent {
     version: u64,
     kind: &'static str,
     resource: String,
@@ -47,8 +47,7 @@ struct Event {
     object: Value,
 }
 
-/// A parsed request.
-struct Request<'a> {
+struct ParsedRequest<'a> {
     resource: &'a str,
     name: Option<&'a str>,
     query: BTreeMap<String, String>,
@@ -57,39 +56,45 @@ struct Request<'a> {
 impl ApiServer {
     pub async fn start(at: SocketAddr) -> Self {
         let listener = tokio::net::TcpListener::bind(at).await.unwrap();
-        let store = Arc::new(Store { state: Mutex::new(Content::default()), version: watch::Sender::new(0) });
+        let store = Arc::new(ObjectStore {
+            state: Mutex::new(StoreContent::default()),
+            version: watch::Sender::new(0),
+        });
         let this = Self { at: listener.local_addr().unwrap(), store: Arc::clone(&store) };
-        let router = Router::new().fallback(answer).with_state(store);
+        let router = Router::new().fallback(handle_request).with_state(store);
         tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         this
     }
 
     pub fn get(&self, resource: &str, name: &str) -> Option<Value> {
-        let content = self.store.state.lock().unwrap();
-        content.objects.get(&(resource.to_owned(), name.to_owned())).cloned()
+        self.store.get(resource, name)
     }
 
-    /// Makes or replaces an object, as an operator or a user would.
+    /// Creates or replaces an object, as the operator or a user would.
     pub fn put(&self, resource: &str, object: Value) {
         self.store.put(resource, object);
     }
 
-    /// The last write of this writer with this verb on this resource, and what it changed.
+    /// Describes this writer's last write of the kind `what`, such as `update leases`.
     pub fn last_write(&self, writer: &str, what: &str) -> Option<String> {
         let content = self.store.state.lock().unwrap();
         content.last_writes.get(&(writer.to_owned(), what.to_owned())).cloned()
     }
 }
 
-impl Store {
+impl ObjectStore {
+    fn get(&self, resource: &str, name: &str) -> Option<Value> {
+        self.state.lock().unwrap().objects.get(&(resource.to_owned(), name.to_owned())).cloned()
+    }
+
     fn put(&self, resource: &str, mut object: Value) -> Value {
         let mut content = self.state.lock().unwrap();
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
         let key = (resource.to_owned(), name.clone());
-        let there = content.objects.get(&key).cloned();
+        let stored = content.objects.get(&key).cloned();
         let next = content.version + 1;
-        let kept = |field: &str, new: Value| match &there {
-            Some(there) => there["metadata"][field].clone(),
+        let kept = |field: &str, new: Value| match &stored {
+            Some(stored) => stored["metadata"][field].clone(),
             None => new,
         };
         object["metadata"]["uid"] = match &object["metadata"]["uid"] {
@@ -97,13 +102,13 @@ impl Store {
             _ => kept("uid", format!("{resource}-{next}").into()),
         };
         object["metadata"]["resourceVersion"] = kept("resourceVersion", next.to_string().into());
-        if there.as_ref() == Some(&object) {
+        if stored.as_ref() == Some(&object) {
             return object;
         }
         object["metadata"]["resourceVersion"] = next.to_string().into();
         content.version = next;
-        let kind = if there.is_some() { "MODIFIED" } else { "ADDED" };
-        content.events.push(Event {
+        let kind = if stored.is_some() { "MODIFIED" } else { "ADDED" };
+        content.events.push(WatchEvent {
             version: next,
             kind,
             resource: key.0.clone(),
@@ -116,14 +121,14 @@ impl Store {
         object
     }
 
-    fn note(&self, writer: &str, verb: &str, resource: &str, label: String) {
+    fn record_write(&self, writer: &str, verb: &str, resource: &str, label: String) {
         let mut content = self.state.lock().unwrap();
         content.last_writes.insert((writer.to_owned(), format!("{verb} {resource}")), label);
     }
 }
 
-async fn answer(
-    State(store): State<Arc<Store>>,
+async fn handle_request(
+    State(store): State<Arc<ObjectStore>>,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -133,69 +138,66 @@ async fn answer(
     let writer = headers.get("authorization").and_then(|it| it.to_str().ok()).unwrap_or_default();
     let writer = writer.trim_start_matches("Bearer ");
     let sent: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    let there = request.name.and_then(|name| {
-        let content = store.state.lock().unwrap();
-        content.objects.get(&(request.resource.to_owned(), name.to_owned())).cloned()
-    });
-    match (method.as_str(), there) {
+    let stored = request.name.and_then(|name| store.get(request.resource, name));
+    match (method.as_str(), stored) {
         ("GET", _) if request.query.get("watch").is_some_and(|it| it == "true") => {
             watch_changes(&store, &request)
         }
         ("GET", _) if request.name.is_none() => list(&store, &request),
-        ("GET", Some(there)) => axum::Json(there).into_response(),
+        ("GET", Some(stored)) => axum::Json(stored).into_response(),
         ("POST", _) if request.resource == "events" => axum::Json(sent).into_response(),
         ("POST", None) => {
-            let label = name_of(&sent);
-            store.note(writer, "create", request.resource, label);
+            store.record_write(writer, "create", request.resource, name_of(&sent));
             (StatusCode::CREATED, axum::Json(store.put(request.resource, sent))).into_response()
         }
-        ("PUT", Some(there)) => {
-            if sent["metadata"]["resourceVersion"] != there["metadata"]["resourceVersion"] {
+        ("PUT", Some(stored)) => {
+            if sent["metadata"]["resourceVersion"] != stored["metadata"]["resourceVersion"] {
                 return refusal(StatusCode::CONFLICT, "Conflict");
             }
-            store.note(writer, "update", request.resource, changed(&there, &sent));
+            store.record_write(writer, "update", request.resource, describe_update(&stored, &sent));
             axum::Json(store.put(request.resource, sent)).into_response()
         }
-        ("PATCH", Some(there)) => {
+        ("PATCH", Some(stored)) => {
             let uid = &sent["metadata"]["uid"];
-            if !uid.is_null() && *uid != there["metadata"]["uid"] {
+            if !uid.is_null() && *uid != stored["metadata"]["uid"] {
                 return refusal(StatusCode::CONFLICT, "Conflict");
             }
-            let mut merged = there.clone();
-            let mut patch = sent;
+            let mut merged = stored.clone();
             if headers.get("content-type").is_some_and(|it| it == "application/apply-patch+yaml") {
-                // Only statuses are applied, and each field has one writer, so a new value replaces the old one.
-                for (key, value) in patch["status"].as_object().into_iter().flatten() {
+                // Only statuses are applied, and each field has one writer, so a new value replaces the old
+                // one.
+                for (key, value) in sent["status"].as_object().into_iter().flatten() {
                     merged["status"][key.as_str()] = value.clone();
                 }
-                patch = Value::Null;
+            } else {
+                merge(&mut merged, &sent);
             }
-            merge(&mut merged, &patch);
-            store.note(writer, "patch", request.resource, name_of(&there));
+            store.record_write(writer, "patch", request.resource, name_of(&stored));
             axum::Json(store.put(request.resource, merged)).into_response()
         }
         _ => refusal(StatusCode::NOT_FOUND, "NotFound"),
     }
 }
 
-/// `/api/v1/namespaces/<namespace>/<resource>[/<name>[/status]]`, or the same below `/apis/<group>/<version>`.
-fn parse_request(uri: &Uri) -> Request<'_> {
+/// Parses `/api/v1/namespaces/<namespace>/<resource>[/<name>[/status]]`, or the same below
+/// `/apis/<group>/<version>`.
+fn parse_request(uri: &Uri) -> ParsedRequest<'_> {
     let mut parts = uri.path().split('/').skip_while(|part| *part != "namespaces").skip(2);
     let query = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     let query = query.map(|(key, value)| (key.to_owned(), value.replace("%3D", "="))).collect();
-    Request { resource: parts.next().unwrap_or_default(), name: parts.next(), query }
+    ParsedRequest { resource: parts.next().unwrap_or_default(), name: parts.next(), query }
 }
 
-impl Request<'_> {
-    fn selected(&self) -> &str {
+impl ParsedRequest<'_> {
+    fn selected_name(&self) -> &str {
         let selector = self.query.get("fieldSelector").map(String::as_str).unwrap_or_default();
         selector.strip_prefix("metadata.name=").expect("agents may only list and watch by name (K17)")
     }
 }
 
-fn list(store: &Store, request: &Request<'_>) -> Response {
+fn list(store: &ObjectStore, request: &ParsedRequest<'_>) -> Response {
     let content = store.state.lock().unwrap();
-    let object = content.objects.get(&(request.resource.to_owned(), request.selected().to_owned()));
+    let object = content.objects.get(&(request.resource.to_owned(), request.selected_name().to_owned()));
     let items: Vec<&Value> = object.into_iter().collect();
     let version = content.version.to_string();
     let list =
@@ -203,18 +205,18 @@ fn list(store: &Store, request: &Request<'_>) -> Response {
     axum::Json(list).into_response()
 }
 
-fn watch_changes(store: &Arc<Store>, request: &Request<'_>) -> Response {
+fn watch_changes(store: &Arc<ObjectStore>, request: &ParsedRequest<'_>) -> Response {
     let number = |key: &str| request.query.get(key).and_then(|it| it.parse::<u64>().ok()).unwrap_or_default();
     let until = tokio::time::Instant::now() + Duration::from_secs(number("timeoutSeconds"));
-    let (resource, name) = (request.resource.to_owned(), request.selected().to_owned());
+    let (resource, name) = (request.resource.to_owned(), request.selected_name().to_owned());
     let from = (Arc::clone(store), store.version.subscribe(), number("resourceVersion"));
-    let lines = futures::stream::unfold(from, move |(store, mut news, mut seen)| {
+    let lines = futures::stream::unfold(from, move |(store, mut versions, mut seen)| {
         let (resource, name) = (resource.clone(), name.clone());
         async move {
             loop {
                 let mut lines = String::new();
-                news.borrow_and_update();
-                let events: Vec<Event> = {
+                versions.borrow_and_update();
+                let events: Vec<WatchEvent> = {
                     let content = store.state.lock().unwrap();
                     let newer = content.events.partition_point(|event| event.version <= seen);
                     seen = seen.max(content.version);
@@ -225,9 +227,9 @@ fn watch_changes(store: &Arc<Store>, request: &Request<'_>) -> Response {
                     lines.push('\n');
                 }
                 if !lines.is_empty() {
-                    return Some((Ok::<_, std::convert::Infallible>(lines), (store, news, seen)));
+                    return Some((Ok::<_, std::convert::Infallible>(lines), (store, versions, seen)));
                 }
-                if tokio::time::timeout_at(until, news.changed()).await.is_err() {
+                if tokio::time::timeout_at(until, versions.changed()).await.is_err() {
                     return None;
                 }
             }
@@ -236,7 +238,7 @@ fn watch_changes(store: &Arc<Store>, request: &Request<'_>) -> Response {
     Body::from_stream(lines).into_response()
 }
 
-/// Changes a value by a merge patch (RFC 7386).
+/// Applies a JSON merge patch (RFC 7386).
 pub fn merge(into: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else { return };
     for (key, value) in fields {
@@ -262,12 +264,12 @@ fn name_of(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
 }
 
-/// The fields of the record that changed. They identify the step.
-fn changed(there: &Value, new: &Value) -> String {
+/// Names the object and the fields of the record that changed, which identify the step in the crash tests.
+fn describe_update(stored: &Value, new: &Value) -> String {
     let record = |of: &Value| -> Value {
         let text = of["metadata"]["annotations"][kubernetes::record::RECORD_ANNOTATION].as_str();
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     };
-    let fields = crate::steps::differences(&record(there), &record(new));
+    let fields = crate::steps::differences(&record(stored), &record(new));
     if fields.is_empty() { name_of(new) } else { format!("{} ({fields})", name_of(new)) }
 }

@@ -1,50 +1,33 @@
-//! A member that was down while the certificate authority was replaced recovers by itself, and no private key is on a
-//! data volume.
+//! Tests that a member that was down while the certificate authority was replaced recovers by itself, and
+//! that no private key is stored on a data volume.
 //!
-//! Fails if an agent keeps using its old certificates, if the server does not reload new ones, or if a key is copied
-//! beside PGDATA.
-
-use std::path::Path;
+//! Fails if an agent keeps using its old certificates, if the server does not reload new ones, or if a key is
+//! copied beside PGDATA.
 
 use api::names;
 use serde_json::json;
 
-use crate::corrections::{change, until};
 use crate::objects;
-use crate::passwords::leads;
-use crate::test_cluster::TestCluster;
+use crate::test_cluster::{TestCluster, until};
 
-/// The network of this cluster on the loopback.
-const NETWORK: u8 = 223;
-
-/// Runs this cluster; returns whether it succeeded.
-pub(crate) async fn run(binaries: &Path, major: u16) -> bool {
-    let cluster = TestCluster::new(NETWORK, binaries, major).await;
-    let outcome = scenario(&cluster).await;
-    cluster.report("authority", "replaced without a member that was away", &outcome)
-}
-
-async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
-    change(cluster, &json!({"failover": {"detectionMs": 2000}}));
-    cluster.member("pg-0").start();
-    until("the first leader", || leads(cluster, "pg-0", None)).await?;
-    cluster.member("pg-1").start();
-    until("its standby", || leads(cluster, "pg-0", Some("pg-1"))).await?;
+pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
+    cluster.start_both().await?;
 
     cluster.member("pg-1").kill();
-    until("a leader alone", || leads(cluster, "pg-0", None)).await?;
-    // The other members switch to the new authority at once, without a period of trusting both.
+    cluster.wait_for_roles("a leader alone", "pg-0", None).await?;
+    // The leader switches to the new authority at once, without a period of trusting both.
     objects::put_certificates(&cluster.api);
     for kind in ["server", "client", "peer"] {
-        until("the leader's new certificates", || shows(cluster, "pg-0", kind)).await?;
+        until("the leader's new certificates", || has_current_certificate(cluster, "pg-0", kind)).await?;
     }
-    // The member starts with the certificates that it kept.
+    // The stopped member still has its old certificates, and starts with them.
     anyhow::ensure!(
-        shows(cluster, "pg-1", "peer").is_err(),
+        has_current_certificate(cluster, "pg-1", "peer").is_err(),
         "the member that was away knows the new authority"
     );
     cluster.member("pg-1").start();
-    until("the standby's return", || leads(cluster, "pg-0", Some("pg-1"))).await?;
+    cluster.wait_for_roles("the standby's return", "pg-0", Some("pg-1")).await?;
 
     for member in &cluster.members {
         for entry in std::fs::read_dir(member.layout.volume().join("matriarch/kept"))? {
@@ -56,8 +39,8 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a member has the content of this Secret.
-fn shows(cluster: &TestCluster, member: &str, kind: &str) -> Result<(), String> {
+/// Checks that the member's copy of a certificate is the one in the Secret.
+fn has_current_certificate(cluster: &TestCluster, member: &str, kind: &str) -> Result<(), String> {
     let secret = match kind {
         "server" => names::server_secret(objects::CLUSTER),
         "client" => names::client_secret(objects::CLUSTER),

@@ -1,6 +1,6 @@
-//! The scenarios in which an agent is killed, in the order in which each cluster runs them, and how each must end.
+//! The scenarios in which an agent is killed, in the order in which each cluster runs them, and the state in
+//! which each must end.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
@@ -15,22 +15,23 @@ use serde_json::{Value, json};
 
 use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::state;
-use crate::steps::Step;
-use crate::test_cluster::TestCluster;
+use crate::steps::AgentStep;
+use crate::test_cluster::{TestCluster, has_roles};
 
-/// A scenario that takes longer counts as hanging. On a busy machine, supervisors may kill PostgreSQL because their
-/// agents are silent, and then everything has to start again.
-const BOUND: Duration = Duration::from_secs(300);
-/// Interval between two checks.
-const LOOK: Duration = Duration::from_millis(150);
-/// How long nothing may change before the undisturbed scenario counts as finished.
-const SETTLED: Duration = Duration::from_millis(2500);
-/// How long the test waits for a step that may come after the end, such as maintenance.
-const LATE: Duration = Duration::from_secs(6);
-/// The detection time when a primary is gone for good.
-const IMPATIENT: Duration = Duration::from_secs(2);
+/// A scenario that takes longer counts as hanging. The timeout is long because, on a busy machine, a
+/// supervisor may kill PostgreSQL for missing heartbeats, and then everything has to start again.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// How long the state must stay unchanged before a scenario without a kill counts as finished.
+const SETTLE_TIME: Duration = Duration::from_millis(2500);
+/// How long the test waits in the final state for a step that comes late, such as maintenance.
+const LATE_STEP_WAIT: Duration = Duration::from_secs(6);
+/// The settings of scenarios whose primary does not come back.
+const FAST_FAILOVER: TestSettings<'static> =
+    TestSettings { detection: Duration::from_secs(2), ..DEFAULT_SETTINGS };
 /// How long the final state must last after the agent was killed.
-const LASTS: Duration = Duration::from_millis(1500);
+const STABLE_TIME: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashScenario {
@@ -52,11 +53,11 @@ pub(crate) enum CrashScenario {
 #[derive(Debug)]
 pub(crate) struct ScenarioResult {
     /// The steps of the member under test.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<AgentStep>,
     /// The final state of the cluster.
     pub(crate) end: Value,
-    /// Whether the agent was killed; false when the step never came.
-    pub(crate) ended: bool,
+    /// Whether the agent was killed. False if the chosen step never occurred.
+    pub(crate) killed: bool,
 }
 
 impl CrashScenario {
@@ -94,7 +95,7 @@ impl CrashScenario {
         }
     }
 
-    /// The member whose steps are counted, the leader at the end, and its standby.
+    /// Returns the member whose agent is killed, the leader at the end, and the standby at the end.
     fn roles(self) -> (&'static str, &'static str, Option<&'static str>) {
         match self {
             Self::Bootstrap | Self::RestartAfterWin | Self::SilentSuccessor => ("pg-0", "pg-0", None),
@@ -105,58 +106,18 @@ impl CrashScenario {
         }
     }
 
-    /// Runs the scenario. `end_after` is the step after which the agent is killed, `wanted` the state in which the
-    /// scenario must end.
+    /// Runs the scenario and kills the agent after the step `kill_after`. The scenario must end in the state
+    /// `wanted`. Without `wanted`, this is the reference run, which only has to reach the expected roles.
     pub(crate) async fn run(
         self,
         cluster: &TestCluster,
-        end_after: Option<Step>,
+        kill_after: Option<AgentStep>,
         wanted: Option<&Value>,
     ) -> anyhow::Result<ScenarioResult> {
-        let (about, ..) = self.roles();
-        if self == Self::Failover {
-            // A restarted agent has never heard the unreachable primary, so it waits the full detection time.
-            cluster.apply_settings(TestSettings { detection: IMPATIENT, ..DEFAULT_SETTINGS });
-            diverge(cluster).await?;
-        }
-        if self == Self::Rewind {
-            cluster.apply_settings(DEFAULT_SETTINGS);
-        }
-        if self == Self::Returning {
-            cluster.member("pg-0").kill();
-            self.until(cluster, "the shrink before", |record| is(record, "pg-1", None)).await?;
-        }
-        if self == Self::RestartAfterWin {
-            cluster.apply_settings(TestSettings { detection: IMPATIENT, ..DEFAULT_SETTINGS });
-        }
-        if self == Self::BlockedWrites {
-            self.block(cluster).await?;
-        }
-        if self == Self::RemovedWal {
-            cluster.apply_settings(DEFAULT_SETTINGS);
-            remove_wal(cluster, "pg-0").await?;
-        }
-        // A restarted standby rejects connections while this transaction is open. It ends with the primary (P29).
-        let _open = if self == Self::SilentSuccessor {
-            cluster.apply_settings(TestSettings { detection: IMPATIENT, ..DEFAULT_SETTINGS });
-            let open = many_savepoints(cluster, "pg-1").await?;
-            restart_from_now_on(cluster, "pg-1", "pg-0").await?;
-            cluster.member("pg-0").kill();
-            self.until(cluster, "the shrink before", |record| is(record, "pg-1", None)).await?;
-            cluster.member("pg-0").start();
-            self.until(cluster, "the silent member's return", |record| is(record, "pg-1", Some("pg-0")))
-                .await?;
-            let answers = Session::open(&cluster.member("pg-0").layout, BOUND).await;
-            anyhow::ensure!(
-                matches!(answers, Err(ConnectError::Starting(_))),
-                "it is not silent: {answers:?}"
-            );
-            Some(open)
-        } else {
-            None
-        };
+        let (victim, leader, standby) = self.roles();
+        let _open_transaction = self.prepare(cluster).await?;
         let prelude: Option<fn(&str) -> bool> = (self == Self::RestartAfterWin).then_some(is_win);
-        cluster.steps.order_kill(about, prelude, end_after.clone());
+        cluster.steps.order_kill(victim, prelude, kill_after.clone());
         match self {
             Self::Bootstrap | Self::Rewind | Self::ReAdd | Self::Returning | Self::BlockedWrites => {
                 cluster.member("pg-0").start();
@@ -164,61 +125,49 @@ impl CrashScenario {
             Self::Clone | Self::RemovedWal => cluster.member("pg-1").start(),
             Self::Failover | Self::Shrink => cluster.member("pg-0").kill(),
             Self::RestartAfterWin | Self::SilentSuccessor => cluster.member("pg-1").kill(),
-            Self::SwitchoverOld => self.switch_over(cluster, "pg-1", "pg-0").await?,
-            Self::SwitchoverNew => self.switch_over(cluster, "pg-0", "pg-1").await?,
+            Self::SwitchoverOld => switch_over(cluster, "pg-1", "pg-0").await?,
+            Self::SwitchoverNew => switch_over(cluster, "pg-0", "pg-1").await?,
         }
-        let (end, ended) = match wanted {
+        let (end, killed) = match wanted {
             None => (self.settle(cluster).await?, false),
-            Some(wanted) => self.ends_like(cluster, wanted, end_after.is_some()).await?,
+            Some(wanted) => self.wait_for_state(cluster, wanted, kill_after.is_some()).await?,
         };
-        anyhow::ensure!(cluster.steps.begun(), "it was never begun anew");
+        anyhow::ensure!(cluster.steps.begun(), "the agent never reached the step of the prelude");
         let steps = cluster.steps.taken();
-        self.goes_on(cluster).await?;
-        let (_, leader, standby) = self.roles();
-        cluster.writer.judge(&cluster.member(leader).layout, None).await?;
+        wait_for_more_writes(cluster).await?;
+        cluster.writer.verify_rows(&cluster.member(leader).layout, None).await?;
         if let Some(standby) = standby {
-            // The standby has flushed what the primary waited for, but may replay it later.
-            cluster.writer.judge(&cluster.member(standby).layout, Some(BOUND)).await?;
+            // The standby has flushed the acknowledged rows, but may not have replayed them yet.
+            cluster.writer.verify_rows(&cluster.member(standby).layout, Some(TIMEOUT)).await?;
         }
-        Ok(ScenarioResult { steps, end, ended })
+        Ok(ScenarioResult { steps, end, killed })
     }
 
-    async fn switch_over(self, cluster: &TestCluster, from: &str, to: &str) -> anyhow::Result<()> {
-        cluster.apply_settings(TestSettings { away: &[from], ..DEFAULT_SETTINGS });
-        self.until(cluster, "the switchover", |record| {
-            record.leader.as_ref().is_some_and(|it| it.name.0 == to) && record.fence_xid.is_some()
-        })
-        .await?;
-        cluster.apply_settings(DEFAULT_SETTINGS);
-        Ok(())
-    }
-
-    /// Blocks writes: the new leader may acknowledge nothing without its peer, which is down and has diverged.
-    async fn block(self, cluster: &TestCluster) -> anyhow::Result<()> {
-        cluster.member("pg-1").start();
-        self.until(cluster, "the other member's return", |record| is(record, "pg-0", Some("pg-1"))).await?;
-        cluster.apply_settings(TestSettings { detection: IMPATIENT, block: true, ..DEFAULT_SETTINGS });
-        diverge(cluster).await?;
-        cluster.member("pg-0").kill();
-        let won = |record: &Record| record.leader.as_ref().is_some_and(|it| it.name.0 == "pg-1");
-        self.until(cluster, "the failover", won).await
-    }
-
-    async fn until(
-        self,
-        cluster: &TestCluster,
-        what: &str,
-        done: impl Fn(&Record) -> bool,
-    ) -> anyhow::Result<()> {
-        let start = Instant::now();
-        while !cluster.record().is_some_and(|record| done(&record)) {
-            anyhow::ensure!(start.elapsed() < BOUND, "{what} does not come: {:?}", cluster.record());
-            tokio::time::sleep(LOOK).await;
+    /// Brings the cluster into the scenario's initial state. Returns a session that must stay open during the
+    /// scenario, if there is one.
+    async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
+        match self {
+            Self::Failover => {
+                // A restarted agent has never heard the unreachable primary, so it waits the full detection
+                // time.
+                cluster.apply_settings(FAST_FAILOVER);
+                diverge(cluster).await?;
+            }
+            Self::Rewind => cluster.apply_settings(DEFAULT_SETTINGS),
+            Self::Returning => shrink_to_pg_1(cluster).await?,
+            Self::RestartAfterWin => cluster.apply_settings(FAST_FAILOVER),
+            Self::BlockedWrites => block_writes(cluster).await?,
+            Self::RemovedWal => {
+                cluster.apply_settings(DEFAULT_SETTINGS);
+                remove_wal(cluster, "pg-0").await?;
+            }
+            Self::SilentSuccessor => return make_standby_reject_connections(cluster).await.map(Some),
+            _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// Waits for the end in the undisturbed cluster: the expected roles, and no change for a while.
+    /// Waits until the cluster has the expected roles and has not changed for a while. Returns that state.
     async fn settle(self, cluster: &TestCluster) -> anyhow::Result<Value> {
         let (_, leader, standby) = self.roles();
         let start = Instant::now();
@@ -228,16 +177,16 @@ impl CrashScenario {
             if now != last.0 {
                 last = (now, Instant::now());
             }
-            if reached(&last.0, leader, standby) && last.1.elapsed() >= SETTLED {
+            if has_expected_roles(&last.0, leader, standby) && last.1.elapsed() >= SETTLE_TIME {
                 return Ok(last.0);
             }
-            anyhow::ensure!(start.elapsed() < BOUND, "it does not settle:\n{:#}", last.0);
-            tokio::time::sleep(LOOK).await;
+            anyhow::ensure!(start.elapsed() < TIMEOUT, "it does not settle:\n{:#}", last.0);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until the cluster reaches the reference state. Also returns whether the agent was killed.
-    async fn ends_like(
+    async fn wait_for_state(
         self,
         cluster: &TestCluster,
         wanted: &Value,
@@ -247,45 +196,97 @@ impl CrashScenario {
         let mut since: Option<Instant> = None;
         loop {
             let now = state::read(cluster).await;
-            let (ended, back) = cluster.steps.ended();
+            let (killed, restarted) = cluster.steps.killed();
             if matches!(self, Self::Rewind | Self::BlockedWrites) {
                 let (layout, address) = (&cluster.member("pg-0").layout, cluster.member("pg-0").address);
-                // Check the mark before and after connecting, because the directory may be replaced meanwhile.
+                // Check the mark before and after connecting, because the directory may be replaced
+                // meanwhile.
                 let started = is_dirty(layout) && listens(address) && is_dirty(layout);
                 anyhow::ensure!(!started, "a directory that is half rewound was started");
             }
             if now == *wanted {
                 let since = *since.get_or_insert_with(Instant::now);
-                let lasts = if end && !ended { LATE } else { LASTS };
-                let enough = since.elapsed() >= lasts && (ended == back);
+                let lasts = if end && !killed { LATE_STEP_WAIT } else { STABLE_TIME };
+                let enough = since.elapsed() >= lasts && (killed == restarted);
                 if enough {
-                    return Ok((now, ended));
+                    return Ok((now, killed));
                 }
             } else {
                 since = None;
             }
             anyhow::ensure!(
-                start.elapsed() < BOUND,
+                start.elapsed() < TIMEOUT,
                 "it does not end as undisturbed:\n{}",
                 state::difference(wanted, &now)
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Waits until the cluster acknowledges more writes.
-    async fn goes_on(self, cluster: &TestCluster) -> anyhow::Result<()> {
-        let (start, before) = (Instant::now(), cluster.writer.acknowledged());
-        while cluster.writer.acknowledged() < before + 3 {
-            anyhow::ensure!(start.elapsed() < BOUND, "nothing is acknowledged any more");
-            tokio::time::sleep(LOOK).await;
-        }
-        Ok(())
     }
 }
 
-/// Whether the roles at the end are right. A wrong end must not become the reference for the other clusters.
-fn reached(state: &Value, leader: &str, standby: Option<&str>) -> bool {
+async fn until_record(
+    cluster: &TestCluster,
+    what: &str,
+    done: impl Fn(&Record) -> bool,
+) -> anyhow::Result<()> {
+    let start = Instant::now();
+    while !cluster.record().is_some_and(|record| done(&record)) {
+        anyhow::ensure!(start.elapsed() < TIMEOUT, "timed out waiting for {what}: {:?}", cluster.record());
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn wait_for_more_writes(cluster: &TestCluster) -> anyhow::Result<()> {
+    let (start, before) = (Instant::now(), cluster.writer.acknowledged());
+    while cluster.writer.acknowledged() < before + 3 {
+        anyhow::ensure!(start.elapsed() < TIMEOUT, "nothing is acknowledged any more");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn switch_over(cluster: &TestCluster, from: &str, to: &str) -> anyhow::Result<()> {
+    cluster.apply_settings(TestSettings { away: &[from], ..DEFAULT_SETTINGS });
+    until_record(cluster, "the switchover", |record| is_leader(record, to) && record.fence_xid.is_some())
+        .await?;
+    cluster.apply_settings(DEFAULT_SETTINGS);
+    Ok(())
+}
+
+async fn shrink_to_pg_1(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster.member("pg-0").kill();
+    until_record(cluster, "the shrink", |record| has_roles(record, "pg-1", None)).await
+}
+
+/// Leaves `pg-1` as a new leader that may not acknowledge writes without `pg-0`, which is down and has
+/// diverged.
+async fn block_writes(cluster: &TestCluster) -> anyhow::Result<()> {
+    cluster.member("pg-1").start();
+    until_record(cluster, "the standby's return", |record| has_roles(record, "pg-0", Some("pg-1"))).await?;
+    cluster.apply_settings(TestSettings { block: true, ..FAST_FAILOVER });
+    diverge(cluster).await?;
+    cluster.member("pg-0").kill();
+    until_record(cluster, "the failover", |record| is_leader(record, "pg-1")).await
+}
+
+/// Restarts the standby `pg-0` while the primary has a transaction with many savepoints. The standby then
+/// streams, but rejects connections as long as the returned session's transaction is open (P29).
+async fn make_standby_reject_connections(cluster: &TestCluster) -> anyhow::Result<Session> {
+    cluster.apply_settings(FAST_FAILOVER);
+    let open = open_many_savepoints(cluster, "pg-1").await?;
+    advance_restartpoint(cluster, "pg-1", "pg-0").await?;
+    shrink_to_pg_1(cluster).await?;
+    cluster.member("pg-0").start();
+    until_record(cluster, "the standby's return", |record| has_roles(record, "pg-1", Some("pg-0"))).await?;
+    let login = Session::open(&cluster.member("pg-0").layout, TIMEOUT).await;
+    anyhow::ensure!(matches!(login, Err(ConnectError::Starting(_))), "the login was not rejected: {login:?}");
+    Ok(open)
+}
+
+/// Whether the state has the expected roles. This keeps a wrong state from becoming the reference for the
+/// other clusters.
+fn has_expected_roles(state: &Value, leader: &str, standby: Option<&str>) -> bool {
     let standbys: Vec<&str> = standby.into_iter().collect();
     let acks = standbys.len();
     let route = |slice: &str, to: &[&str]| {
@@ -315,32 +316,30 @@ fn reached(state: &Value, leader: &str, standby: Option<&str>) -> bool {
         && standbys.iter().all(|it| serves(it, true) && state["labels"][*it] == "replica")
 }
 
-/// Whether this member leads an electorate with this standby, and nothing is in progress.
-pub(crate) fn is(record: &Record, leader: &str, standby: Option<&str>) -> bool {
-    let leads = record.leader.as_ref().is_some_and(|it| it.name.0 == leader);
-    let [electorate] = record.electorates.as_slice() else { return false };
-    let members: BTreeSet<&str> = electorate.members.iter().map(|it| it.name.0.as_str()).collect();
-    leads && members == standby.into_iter().collect() && record.fence_xid.is_some()
+fn is_leader(record: &Record, member: &str) -> bool {
+    record.leader.as_ref().is_some_and(|it| it.name.0 == member)
 }
 
-/// Whether the member won an election with this step. A restarted agent never continues under the same record (P24).
+/// Whether the member won an election with this step. An agent that is killed here must not continue under
+/// the same record after its restart (P24).
 fn is_win(step: &str) -> bool {
     step.starts_with("api: update leases pg (") && step.contains(" epoch ")
 }
 
-/// Whether a server runs there.
+/// Whether PostgreSQL listens on this address.
 fn listens(address: Ipv4Addr) -> bool {
-    TcpStream::connect_timeout(&(address, ports::POSTGRES).into(), LOOK).is_ok()
+    TcpStream::connect_timeout(&(address, ports::POSTGRES).into(), POLL_INTERVAL).is_ok()
 }
 
-/// Writes until the server has removed all its current WAL, despite the slot of an absent member.
+/// Writes WAL until the server has removed the segment that is current now, despite the slot of an absent
+/// member.
 pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::Result<()> {
     const FIRST: &str = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
     const NOW: &str = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 9)";
-    let session = Session::open(&cluster.member(member).layout, Duration::from_secs(10)).await?;
+    let session = Session::open(&cluster.member(member).layout, STATEMENT_TIMEOUT).await?;
     let (start, now) = (Instant::now(), session.value::<String>("find the present file", NOW, &[]).await?);
     while session.value::<String>("find the first file", FIRST, &[]).await? <= now {
-        anyhow::ensure!(start.elapsed() < BOUND, "WAL is not removed");
+        anyhow::ensure!(start.elapsed() < TIMEOUT, "WAL is not removed");
         for _ in 0..20 {
             let next = "SELECT pg_logical_emit_message(false, '', '')::text, pg_switch_wal()::text";
             session.rows("end a segment", next, &[]).await?;
@@ -351,8 +350,8 @@ pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::R
 }
 
 /// Opens a transaction with more subtransactions than a snapshot holds.
-pub(crate) async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<Session> {
-    let session = Session::open(&cluster.member(member).layout, Duration::from_secs(10)).await?;
+pub(crate) async fn open_many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<Session> {
+    let session = Session::open(&cluster.member(member).layout, STATEMENT_TIMEOUT).await?;
     let mut script = "BEGIN; CREATE TEMPORARY TABLE many (i int)".to_owned();
     for number in 0..70 {
         write!(script, "; SAVEPOINT s{number}; INSERT INTO many VALUES ({number})")?;
@@ -361,31 +360,31 @@ pub(crate) async fn many_savepoints(cluster: &TestCluster, member: &str) -> anyh
     Ok(session)
 }
 
-/// Makes the standby's next start begin at the leader's current position: the standby replays a new checkpoint and
-/// makes a restartpoint of it.
-pub(crate) async fn restart_from_now_on(
+/// Makes the standby's next start begin at the leader's current position: the standby replays a new
+/// checkpoint and creates a restartpoint from it.
+pub(crate) async fn advance_restartpoint(
     cluster: &TestCluster,
     leader: &str,
     standby: &str,
 ) -> anyhow::Result<()> {
-    let leader = Session::open(&cluster.member(leader).layout, Duration::from_secs(10)).await?;
+    let leader = Session::open(&cluster.member(leader).layout, STATEMENT_TIMEOUT).await?;
     leader.batch("write a checkpoint", "CHECKPOINT").await?;
     let written = postgres::promote::flush_position(&leader).await?.to_string();
-    let standby = Session::open(&cluster.member(standby).layout, Duration::from_secs(10)).await?;
+    let standby = Session::open(&cluster.member(standby).layout, STATEMENT_TIMEOUT).await?;
     let replayed = "SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
     let start = Instant::now();
     while !standby.value::<bool>("ask what is replayed", replayed, &[&written]).await? {
-        anyhow::ensure!(start.elapsed() < BOUND, "the checkpoint is not replayed");
-        tokio::time::sleep(LOOK).await;
+        anyhow::ensure!(start.elapsed() < TIMEOUT, "the checkpoint is not replayed");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     standby.batch("make a restart point", "CHECKPOINT").await?;
     Ok(())
 }
 
-/// Makes the primary write WAL that no standby receives: its walsender is stopped, and later dies with the primary.
+/// Makes the primary `pg-0` write WAL that no standby receives. Its walsender is paused, and later dies with
+/// the primary.
 async fn diverge(cluster: &TestCluster) -> anyhow::Result<()> {
-    let bound = Duration::from_secs(10);
-    let session = Session::open(&cluster.member("pg-0").layout, bound).await?;
+    let session = Session::open(&cluster.member("pg-0").layout, STATEMENT_TIMEOUT).await?;
     let rows = session.rows("find the walsender", "SELECT pid FROM pg_stat_replication", &[]).await?;
     for pid in rows.iter().filter_map(|row| Pid::from_raw(row.get(0))) {
         kill_process(pid, Signal::STOP)?;

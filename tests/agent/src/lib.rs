@@ -1,5 +1,5 @@
-//! Runs real supervisors, agents and PostgreSQL servers on loopback addresses, with a small API server. The crash tests
-//! and the overhead benchmark share this.
+//! Runs real supervisors, agents and PostgreSQL servers on loopback addresses, with a small fake API server.
+//! The crash tests and the overhead benchmark both use this library.
 
 #![allow(
     clippy::unwrap_used,

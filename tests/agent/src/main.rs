@@ -1,9 +1,10 @@
-//! Crash tests of the agent: it is killed after each step that others can see.
+//! Crash tests of the agent: they kill it after each step whose effect is visible outside the process.
 //!
-//! Each cluster has two members on the loopback, with real supervisors, agents and PostgreSQL, and an [`api_server`].
-//! It runs every scenario once. In the first cluster nobody is killed: it shows which steps a scenario has, and how it
-//! ends. In the others the agent is killed after one step of each scenario, and its supervisor starts it again. The end
-//! must be the same, down to the files, with every acknowledged row there once.
+//! Each cluster has two members on loopback addresses, with real supervisors, agents and PostgreSQL, and an
+//! [`api_server`]. Each cluster runs every scenario once. The first cluster is the reference: no agent is
+//! killed, and it shows which steps a scenario has and in which state it ends. In the other clusters, the
+//! agent is killed after one step of each scenario, and its supervisor restarts it. They must end in the same
+//! state, including the files, and must hold every acknowledged row exactly once.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Runs the pod of one member: a supervisor and its processes, on one address.
+//! Runs the pod of one member: a supervisor and its child processes, on one loopback address.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
@@ -15,14 +15,11 @@ use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
 use crate::{steps, under_test};
 
 pub struct Member {
-    /// The pod's name.
     pub name: String,
-    /// The pod's address.
     pub address: Ipv4Addr,
-    /// Where its server's files are.
     pub layout: Layout,
     root: PathBuf,
-    own: PathBuf,
+    directory: PathBuf,
     binaries: PathBuf,
     /// Whether the agent reports its steps.
     watched: bool,
@@ -30,19 +27,20 @@ pub struct Member {
 }
 
 impl Member {
-    /// An empty volume in the cluster's directory.
+    /// Creates a member with an empty volume in the cluster's directory `root`.
     pub fn new(root: &Path, name: &str, address: Ipv4Addr, api: &str, binaries: &Path) -> Self {
-        let own = root.join(name);
+        let directory = root.join(name);
         for part in ["volume", "tls", "run"] {
-            fs::create_dir_all(own.join(part)).unwrap();
+            fs::create_dir_all(directory.join(part)).unwrap();
         }
-        fs::write(own.join("kubeconfig"), kubeconfig(name, api)).unwrap();
-        let layout = Layout::new(own.join("volume")).with_socket(own.join("run"), ports::POSTGRES);
+        fs::write(directory.join("kubeconfig"), kubeconfig(name, api)).unwrap();
+        let layout =
+            Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
         let (name, root, binaries) = (name.to_owned(), root.to_owned(), binaries.to_owned());
-        Self { name, address, layout, root, own, binaries, watched: true, supervisor: Mutex::default() }
+        Self { name, address, layout, root, directory, binaries, watched: true, supervisor: Mutex::default() }
     }
 
-    /// The agent does not report its steps, as in the product.
+    /// Turns off the reporting of steps, so that the agent runs as in production.
     #[must_use]
     pub fn unwatched(mut self) -> Self {
         self.watched = false;
@@ -51,7 +49,7 @@ impl Member {
 
     /// The pod's memory volume with certificates and keys.
     pub fn tls(&self) -> PathBuf {
-        self.own.join("tls")
+        self.directory.join("tls")
     }
 
     /// The pod's UID, which stays the same when the container restarts.
@@ -62,12 +60,12 @@ impl Member {
     /// Starts the container.
     pub fn start(&self) {
         let at = |port: u16| format!("{}:{port}", self.address);
-        let log = File::options().create(true).append(true).open(self.own.join("log")).unwrap();
+        let log = File::options().create(true).append(true).open(self.directory.join("log")).unwrap();
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
         let child = Command::new(std::env::current_exe().unwrap())
             .arg("supervise")
             // The working directory identifies all processes of the container.
-            .current_dir(&self.own)
+            .current_dir(&self.directory)
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
             .env("RUST_LOG", std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()))
@@ -87,7 +85,7 @@ impl Member {
             .env("MATRIARCH_LIVE_LISTEN", at(ports::LIVE))
             .env("MATRIARCH_HTTP_LISTEN", at(ports::HTTP))
             .env("MATRIARCH_PEER_LISTEN", at(ports::PEER))
-            .env("KUBECONFIG", self.own.join("kubeconfig"))
+            .env("KUBECONFIG", self.directory.join("kubeconfig"))
             .env("MATRIARCH_DECISION_LOG", self.decisions())
             .envs(steps)
             .stdin(Stdio::null())
@@ -99,7 +97,6 @@ impl Member {
         assert!(before.is_none(), "{} runs already", self.name);
     }
 
-    /// The supervisor's process, while the container runs.
     pub fn supervisor(&self) -> Option<u32> {
         self.supervisor.lock().unwrap().as_ref().map(Child::id)
     }
@@ -108,7 +105,7 @@ impl Member {
         self.supervisor.lock().unwrap().is_some()
     }
 
-    /// Ends every process of the container at once, the supervisor first.
+    /// Kills every process of the container, the supervisor first.
     pub fn kill(&self) {
         let Some(mut supervisor) = self.supervisor.lock().unwrap().take() else { return };
         let _ = supervisor.kill();
@@ -127,14 +124,14 @@ impl Member {
         }
     }
 
-    /// The process of its PostgreSQL whose title holds these words, such as `: checkpointer`.
+    /// The PID of this member's PostgreSQL process whose title contains `words`, such as `: checkpointer`.
     pub fn process(&self, words: &str) -> Option<i32> {
-        let is_it = |pid: &i32| {
+        let has_title = |pid: &i32| {
             let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let command = String::from_utf8_lossy(&command);
             command.starts_with("postgres: ") && command.contains(words)
         };
-        self.processes().into_iter().find(is_it)
+        self.processes().into_iter().find(has_title)
     }
 
     /// The processes whose working directory is inside this member's directory.
@@ -142,16 +139,17 @@ impl Member {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
         pids.filter(|pid| {
-            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&self.own))
+            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&self.directory))
         })
         .collect()
     }
 
     fn decisions(&self) -> PathBuf {
-        self.own.join("decisions.jsonl")
+        self.directory.join("decisions.jsonl")
     }
 
-    /// Replays the last agent process's decisions in the simulator. Reports their number, or fails if one differs.
+    /// Replays the last agent process's decisions in the simulator. Returns a summary, or fails if a decision
+    /// differs.
     pub fn replay(&self) -> anyhow::Result<String> {
         let text = fs::read_to_string(self.decisions())?;
         // The last line may be half written.
@@ -161,10 +159,10 @@ impl Member {
 
     /// The last log lines of supervisor and agent. With `whole`, the entire log including PostgreSQL's lines.
     pub fn log(&self, whole: bool) -> String {
-        let text = fs::read(self.own.join("log")).unwrap_or_default();
+        let text = fs::read(self.directory.join("log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        let told = |line: &&str| whole || !line.contains(r#""logger":"postgres""#);
-        let all: Vec<&str> = text.lines().filter(told).collect();
+        let is_shown = |line: &&str| whole || !line.contains(r#""logger":"postgres""#);
+        let all: Vec<&str> = text.lines().filter(is_shown).collect();
         let from = if whole { 0 } else { all.len().saturating_sub(40) };
         all[from..].join("\n")
     }

@@ -18,19 +18,21 @@ use crate::api_server::ApiServer;
 pub const CLUSTER: &str = "pg";
 pub const NAMESPACE: &str = "shop";
 pub const CLUSTER_UID: &str = "uid-of-the-cluster";
-/// The slice that leads to the primary.
+/// The EndpointSlice that points to the primary.
 pub const WRITE_SLICE: &str = "pg-pgwrite-ipv4";
-/// The slice that leads to the standbys.
+/// The EndpointSlice that points to the standbys.
 pub const READ_SLICE: &str = "pg-pgread-ipv4";
 
-/// The ConfigMap with the SQL that runs once.
+/// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The default detection time. It is long, so that a busy machine does not change the leader: a killed agent that
-/// restarts slowly is not suspected, and a primary without answers does not fence itself.
-pub const PATIENT: Duration = Duration::from_secs(60);
+/// The default detection time, and a timeout for other waits. It is long, so that a busy machine does not
+/// cause a failover: a killed agent that restarts slowly is not suspected, and a primary that hears no peer
+/// does not fence itself.
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Settings, certificates, passwords, pods, empty slices, and a record that says "uninitialised".
+/// Creates the settings, certificates, passwords, pods, empty EndpointSlices, and the record of a new
+/// cluster.
 pub fn create_all(api: &ApiServer, major: u16, members: &BTreeMap<String, Ipv4Addr>) {
     let spec = json!({"storage": {"size": "1Gi"}, "version": major});
     api.put(
@@ -61,19 +63,13 @@ pub fn create_all(api: &ApiServer, major: u16, members: &BTreeMap<String, Ipv4Ad
             "spec": {"leaseTransitions": 0}}),
     );
     // This SQL fails if it runs twice on the same data.
-    let sql = json!({"once": "CREATE ROLE made_once;"});
-    api.put(
-        "configmaps",
-        json!({"apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": INIT_SQL, "namespace": NAMESPACE}, "data": sql}),
-    );
+    put_config_map(api, INIT_SQL, &json!({"once": "CREATE ROLE made_once;"}));
     put_certificates(api);
     put_secret(api, &names::superuser_secret(CLUSTER), &[("user", "postgres"), ("password", "super secret")]);
     put_app_secret(api, "secret");
     put_settings(api, major, members, DEFAULT_SETTINGS);
 }
 
-/// A pod that runs.
 fn put_pod(api: &ApiServer, name: &str, address: Ipv4Addr) {
     api.put(
         "pods",
@@ -108,18 +104,17 @@ pub fn put_certificates(api: &ApiServer) {
     }
 }
 
-/// The Secret with the application's password.
+/// Writes the Secret with the application's password.
 pub fn put_app_secret(api: &ApiServer, password: &str) {
     let app = [("user", "app"), ("password", password), ("dbname", "app")];
     put_secret(api, &names::app_secret(CLUSTER), &app);
 }
 
-/// The Secret with the roles and databases that resources ask for.
+/// Writes the Secret with the roles and databases that resources ask for.
 pub fn put_databases_secret(api: &ApiServer, wanted: &str) {
     put_secret(api, &names::databases_secret(CLUSTER), &[(names::DATABASES_KEY, wanted)]);
 }
 
-/// A Secret with these keys and values.
 pub fn put_secret(api: &ApiServer, name: &str, files: &[(&str, &str)]) {
     let data: BTreeMap<&str, ByteString> =
         files.iter().map(|(key, text)| (*key, ByteString(text.as_bytes().to_vec()))).collect();
@@ -127,21 +122,29 @@ pub fn put_secret(api: &ApiServer, name: &str, files: &[(&str, &str)]) {
     api.put("secrets", json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
 }
 
+pub fn put_config_map(api: &ApiServer, name: &str, data: &Value) {
+    let metadata = json!({"name": name, "namespace": NAMESPACE});
+    api.put(
+        "configmaps",
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
+    );
+}
+
 /// The settings that tests change.
 #[derive(Debug, Clone, Copy)]
 pub struct TestSettings<'a> {
     /// Members that must give up leadership by a switchover.
     pub away: &'a [&'a str],
-    /// How long a primary may be silent before its peers elect.
+    /// How long a primary may be silent before its peers start an election.
     pub detection: Duration,
-    /// Writes wait when no other member can flush them.
+    /// Whether writes wait when no standby can flush them.
     pub block: bool,
-    /// PostgreSQL's `shared_buffers`: a change waits for a restart.
+    /// PostgreSQL's `shared_buffers`, as an example of a parameter that needs a restart.
     pub buffers: &'a str,
 }
 
 pub const DEFAULT_SETTINGS: TestSettings<'static> =
-    TestSettings { away: &[], detection: PATIENT, block: false, buffers: "16MB" };
+    TestSettings { away: &[], detection: LONG_TIMEOUT, block: false, buffers: "16MB" };
 
 /// Writes the settings as the operator does.
 pub fn put_settings(
@@ -174,10 +177,5 @@ pub fn put_settings(
             "readMaxLagBytes": 16 << 20},
     });
     let wanted = MemberSettings::from_json(&wanted.to_string()).unwrap();
-    let data: Value = json!({names::SETTINGS_KEY: wanted.to_json().unwrap()});
-    let metadata = json!({"name": names::settings(CLUSTER), "namespace": NAMESPACE});
-    api.put(
-        "configmaps",
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
-    );
+    put_config_map(api, &names::settings(CLUSTER), &json!({names::SETTINGS_KEY: wanted.to_json().unwrap()}));
 }

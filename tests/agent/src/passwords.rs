@@ -1,66 +1,47 @@
-//! A password that was changed by SQL survives a failover, and a changed Secret is applied by the next leader.
+//! Tests that a password that was changed by SQL survives a failover, and that the next leader applies a
+//! changed Secret.
 //!
-//! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no leader is never
-//! applied, or if the status does not report a differing password.
+//! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no
+//! leader is never applied, or if the status does not report a differing password.
 
-use std::path::Path;
 use std::time::Duration;
 
 use api::names::ports;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio_postgres::{Client, Config, NoTls};
 
-use crate::corrections::{change, until};
-use crate::crash_scenarios::is;
-use crate::objects::{self, CLUSTER};
-use crate::test_cluster::TestCluster;
+use crate::objects;
+use crate::test_cluster::{TestCluster, until};
 
-/// Timeout of a login.
-const BOUND: Duration = Duration::from_secs(10);
-/// The network of this cluster on the loopback.
-const NETWORK: u8 = 220;
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs this cluster; returns whether it succeeded.
-pub(crate) async fn run(binaries: &Path, major: u16) -> bool {
-    let cluster = TestCluster::new(NETWORK, binaries, major).await;
-    let outcome = scenario(&cluster).await;
-    cluster.report("passwords", "kept and applied", &outcome)
-}
-
-async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
+pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let access = json!({"hba": ["hostnossl app app 127.0.0.0/8 scram-sha-256"]});
-    change(cluster, &json!({"postgres": access, "failover": {"detectionMs": 2000}}));
-    cluster.member("pg-0").start();
-    until("the first leader", || leads(cluster, "pg-0", None)).await?;
-    cluster.member("pg-1").start();
-    until("its standby", || leads(cluster, "pg-0", Some("pg-1"))).await?;
+    cluster.change_settings(&json!({"postgres": access, "failover": {"detectionMs": 2000}}));
+    cluster.start_both().await?;
     // The application changes its password itself, and the commit is acknowledged.
     let client = login(cluster, "pg-0", "secret").await?;
     client.batch_execute("ALTER ROLE app PASSWORD 'changed by SQL'").await?;
 
     cluster.member("pg-0").kill();
-    until("the failover", || leads(cluster, "pg-1", None)).await?;
-    until("a look at the passwords", || says(cluster, "pg-1", r#""act":"passwords""#)).await?;
+    cluster.wait_for_roles("the failover", "pg-1", None).await?;
+    until("the check of the passwords", || has_logged(cluster, "pg-1", r#""act":"passwords""#)).await?;
     login(cluster, "pg-1", "changed by SQL").await?;
     anyhow::ensure!(login(cluster, "pg-1", "secret").await.is_err(), "the Secret's password works again");
-    until("the user is told", || match told(cluster, "pg-1") {
+    until("the report of the difference", || match passwords_differ(cluster, "pg-1")? {
         Some(text) if text.contains("\"app\"") => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await?;
 
-    // Nobody leads while the Secret changes.
+    // The Secret changes while there is no leader.
     cluster.member("pg-0").start();
-    until("the standby's return", || leads(cluster, "pg-1", Some("pg-0"))).await?;
+    cluster.wait_for_roles("the standby's return", "pg-1", Some("pg-0")).await?;
     cluster.member("pg-1").kill();
     objects::put_app_secret(&cluster.api, "changed in the Secret");
-    until("the second failover", || leads(cluster, "pg-0", None)).await?;
-    until("the new password", || says(cluster, "pg-0", "a Secret was applied")).await?;
-    until("the end of the difference", || match told(cluster, "pg-0") {
-        None => Ok(()),
-        Some(text) => Err(text),
-    })
-    .await?;
+    cluster.wait_for_roles("the second failover", "pg-0", None).await?;
+    until("the new password", || has_logged(cluster, "pg-0", "a Secret was applied")).await?;
+    until("the end of the difference", || passwords_differ(cluster, "pg-0")?.map_or(Ok(()), Err)).await?;
     login(cluster, "pg-0", "changed in the Secret").await?;
     anyhow::ensure!(
         login(cluster, "pg-0", "changed by SQL").await.is_err(),
@@ -77,15 +58,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the record has this leader and this standby.
-pub(crate) fn leads(cluster: &TestCluster, leader: &str, standby: Option<&str>) -> Result<(), String> {
-    match cluster.record() {
-        Some(record) if is(&record, leader, standby) => Ok(()),
-        record => Err(format!("{record:?}")),
-    }
-}
-
-fn says(cluster: &TestCluster, member: &str, text: &str) -> Result<(), String> {
+fn has_logged(cluster: &TestCluster, member: &str, text: &str) -> Result<(), String> {
     if cluster.member(member).log(true).contains(text) {
         Ok(())
     } else {
@@ -93,20 +66,19 @@ fn says(cluster: &TestCluster, member: &str, text: &str) -> Result<(), String> {
     }
 }
 
-/// The status's `passwordsDiffer`, if any. While the status names another leader, returns a message that says so.
-fn told(cluster: &TestCluster, leader: &str) -> Option<String> {
-    let resource = cluster.api.get("postgresclusters", CLUSTER).unwrap_or_default();
-    let status = &resource["status"];
-    if status["master"] != leader {
-        return Some(format!("{} leads", status["master"]));
-    }
-    let members = status["members"].as_array().into_iter().flatten();
-    members.filter_map(|it: &Value| it["passwordsDiffer"].as_str()).map(str::to_owned).next()
+/// The first `passwordsDiffer` in the status, or an error while the status does not name this leader.
+fn passwords_differ(cluster: &TestCluster, leader: &str) -> Result<Option<String>, String> {
+    let status = cluster.status_from(leader)?;
+    let mut members = status["members"].as_array().into_iter().flatten();
+    Ok(members.find_map(|it| it["passwordsDiffer"].as_str()).map(str::to_owned))
 }
 
 async fn login(cluster: &TestCluster, member: &str, password: &str) -> anyhow::Result<Client> {
     let mut config = Config::new();
-    config.host(cluster.member(member).address.to_string()).port(ports::POSTGRES).connect_timeout(BOUND);
+    config
+        .host(cluster.member(member).address.to_string())
+        .port(ports::POSTGRES)
+        .connect_timeout(LOGIN_TIMEOUT);
     config.user("app").dbname("app").password(password);
     let (client, connection) = config.connect(NoTls).await?;
     tokio::spawn(async move { drop(connection.await) });

@@ -1,22 +1,19 @@
 //! A temporary directory that is private to this process.
 //!
-//! No external crate does this: it would enable features of other crates, and then the measured program would differ
-//! from the product.
+//! The crate `tempfile` is avoided because it would enable features of other crates, and the agent that the
+//! benchmark measures would then differ from the released one.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use jiff::Timestamp;
 
-/// The directory; removed with everything in it when dropped.
+/// The directory is removed with all its contents when this value is dropped.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 
 impl Scratch {
     /// Creates a directory in `parent` whose name begins with `prefix`.
-    ///
-    /// # Errors
-    /// The directory cannot be created.
     pub fn new_in(parent: &Path, prefix: &str) -> std::io::Result<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         // Add the time, because in its own PID namespace every run gets the same PID.
@@ -43,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_left_of_it() {
+    fn the_directory_is_removed_on_drop() {
         let of = || Scratch::new_in(&std::env::temp_dir(), "scratch-").unwrap();
         let (one, other) = (of(), of());
         let path = one.path().to_owned();

@@ -1,6 +1,7 @@
-//! Operations that are slow but make progress, as with a large database on a slow disk: they must not be interrupted.
+//! Tests that slow operations are not interrupted while they make progress, as with a large database on a
+//! slow disk.
 //!
-//! Each takes longer than the time after which a server that does not start, or does not stop, is killed.
+//! Each operation takes longer than the timeout after which a server that does not start or stop is killed.
 
 use std::time::{Duration, Instant};
 
@@ -8,30 +9,30 @@ use postgres::{Binaries, Session};
 use rustix::process::{Pid, Signal, kill_process};
 use throttle::Throttle;
 
-use crate::crash_scenarios::{CrashScenario, is, many_savepoints, restart_from_now_on};
+use crate::crash_scenarios::{CrashScenario, advance_restartpoint, open_many_savepoints};
 use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::suite;
-use crate::test_cluster::TestCluster;
+use crate::test_cluster::{TestCluster, has_roles};
 
-/// The network of this cluster on the loopback.
+/// The loopback network of this cluster.
 const NETWORK: u8 = 250;
-const BOUND: Duration = Duration::from_secs(300);
-const LOOK: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RECOVERY: Duration = Duration::from_secs(30);
-const STATEMENT: Duration = Duration::from_secs(10);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs this cluster; returns whether nothing was interrupted.
+/// Returns whether all operations succeeded without being interrupted.
 pub(crate) async fn run(binaries: &Binaries, verbose: bool) -> bool {
-    let cluster = TestCluster::new(NETWORK, binaries.directory(), binaries.major().0).await;
+    let cluster = TestCluster::new(NETWORK, binaries).await;
     let start = Instant::now();
-    let lived = async {
+    let scenarios = async {
         CrashScenario::Bootstrap.run(&cluster, None, None).await?;
         CrashScenario::Clone.run(&cluster, None, None).await?;
         follow_with_new_parameters(&cluster).await?;
         recover_with_new_parameters(&cluster).await?;
         switch_over_with_dirty_pages(&cluster).await
     };
-    match lived.await {
+    match scenarios.await {
         Ok(()) => {
             println!("slow work: ok, {:.1} s", start.elapsed().as_secs_f64());
             true
@@ -54,28 +55,31 @@ async fn change_buffers(cluster: &TestCluster, buffers: &str) -> anyhow::Result<
     .await
 }
 
-/// Waits until the standby accepts connections, and returns that parameter.
+/// Waits until the standby accepts connections, and returns its `shared_buffers`.
 async fn read_buffers(cluster: &TestCluster) -> anyhow::Result<String> {
     until("an answer", async || {
-        let session = Session::open(&cluster.member("pg-1").layout, STATEMENT).await.ok()?;
+        let session = Session::open(&cluster.member("pg-1").layout, STATEMENT_TIMEOUT).await.ok()?;
         session.value("look at a parameter", "SHOW shared_buffers", &[]).await.ok()
     })
     .await
 }
 
-/// A standby that starts with new parameters streams although an open transaction keeps it from accepting connections
-/// (P29). Otherwise it would never learn that the transaction has ended.
+/// A standby that starts with new parameters must stream even while an open transaction on the primary keeps
+/// it from accepting connections. Otherwise it would never learn that the transaction has ended (P29).
 async fn follow_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let standby = cluster.member("pg-1");
     change_buffers(cluster, "20MB").await?;
-    let open = many_savepoints(cluster, "pg-0").await?;
-    restart_from_now_on(cluster, "pg-0", "pg-1").await?;
+    let open = open_many_savepoints(cluster, "pg-0").await?;
+    advance_restartpoint(cluster, "pg-0", "pg-1").await?;
     let before = standby.process(": walreceiver");
     standby.kill();
     standby.start();
     until("a new stream", async || standby.process(": walreceiver").filter(|pid| Some(*pid) != before))
         .await?;
-    anyhow::ensure!(Session::open(&standby.layout, STATEMENT).await.is_err(), "it accepts connections");
+    anyhow::ensure!(
+        Session::open(&standby.layout, STATEMENT_TIMEOUT).await.is_err(),
+        "it accepts connections"
+    );
     open.batch("end the transaction", "COMMIT").await?;
     open.batch("log that no such transaction runs", "CHECKPOINT").await?;
     let buffers = read_buffers(cluster).await?;
@@ -90,7 +94,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     // Prevent restartpoints, so that there is much to replay.
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
-    let session = Session::open(&leader.layout, STATEMENT).await?;
+    let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
     // A standby that has flushed pages accepts connections only after replaying up to their LSN again.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
@@ -100,7 +104,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let written = postgres::promote::flush_position(&session).await?;
     until("all of it on the standby", async || {
         let replayed = "SELECT pg_last_wal_replay_lsn()::text";
-        let session = Session::open(&standby.layout, STATEMENT).await.ok()?;
+        let session = Session::open(&standby.layout, STATEMENT_TIMEOUT).await.ok()?;
         let replayed: String = session.value("look at the log", replayed, &[]).await.ok()?;
         replayed.parse::<ha::Lsn>().is_ok_and(|replayed| replayed >= written).then_some(())
     })
@@ -117,15 +121,15 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let buffers = read_buffers(cluster).await?;
     anyhow::ensure!(buffers == "24MB", "the new parameters were given up: {buffers}");
     until("the standby's return", async || {
-        cluster.record().is_some_and(|record| is(&record, "pg-0", Some("pg-1"))).then_some(())
+        cluster.record().is_some_and(|record| has_roles(&record, "pg-0", Some("pg-1"))).then_some(())
     })
     .await
 }
 
-/// A leader with many dirty pages serves clients until little is left to write, and then stops cleanly.
+/// A leader with many dirty pages serves clients until few pages are left to write, and then stops cleanly.
 async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<()> {
     let leader = cluster.member("pg-0");
-    let session = Session::open(&leader.layout, STATEMENT).await?;
+    let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
     let dirty = "CREATE TABLE public.dirty (x text);
                  INSERT INTO public.dirty SELECT repeat('x', 1000) FROM generate_series(1, 10000)";
     session.batch("write much", dirty).await?;
@@ -148,17 +152,17 @@ async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<(
     Ok(())
 }
 
-async fn until<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
-    poll(what, LOOK, look).await
+async fn until<T>(what: &str, check: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
+    poll(what, POLL_INTERVAL, check).await
 }
 
-async fn poll<T>(what: &str, pause: Duration, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
+async fn poll<T>(what: &str, pause: Duration, check: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = check().await {
             return Ok(found);
         }
-        anyhow::ensure!(start.elapsed() < BOUND, "{what} does not come");
+        anyhow::ensure!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
         tokio::time::sleep(pause).await;
     }
 }

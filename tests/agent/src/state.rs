@@ -1,5 +1,5 @@
-//! Reads everything about a cluster that must be the same whether an agent was killed or not, without addresses,
-//! identities and numbers that grow.
+//! Reads the state of a cluster that must be the same whether or not an agent was killed. Addresses,
+//! identities and growing numbers are left out, because they differ between clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use postgres::{Layout, Session};
 use serde_json::{Value, json};
 
 use crate::member::Member;
-use crate::objects::{CLUSTER, READ_SLICE, WRITE_SLICE};
+use crate::objects::{READ_SLICE, WRITE_SLICE};
 use crate::test_cluster::TestCluster;
 
-const BOUND: Duration = Duration::from_secs(2);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads the state. What cannot be read is replaced by the error.
+/// Reads the state. A part that cannot be read is replaced by its error.
 pub(crate) async fn read(cluster: &TestCluster) -> Value {
     let promises: BTreeMap<&str, Promise> =
         cluster.members.iter().filter_map(|it| Some((it.name.as_str(), promise(&it.layout)?))).collect();
@@ -47,7 +47,7 @@ pub(crate) async fn read(cluster: &TestCluster) -> Value {
     without_identities(&whole, cluster, &promises)
 }
 
-/// The lines that differ.
+/// Describes the differences between two states.
 pub(crate) fn difference(wanted: &Value, found: &Value) -> String {
     let mut lines = Vec::new();
     compare("", wanted, found, &mut lines);
@@ -108,7 +108,7 @@ fn slice(cluster: &TestCluster, name: &str, record: Option<&Record>) -> Value {
 }
 
 fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
-    let status = cluster.api.get("postgresclusters", CLUSTER).unwrap_or_default()["status"].clone();
+    let status = cluster.status();
     let members: Vec<Value> = status["members"]
         .as_array()
         .into_iter()
@@ -146,7 +146,7 @@ async fn member_state(member: &Member, promise: Option<&Promise>, record: Option
     })
 }
 
-/// The files on the volume. No unfinished step may have left any behind.
+/// The files on the volume. An interrupted step must not leave any behind.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -156,17 +156,17 @@ fn files(layout: &Layout, record: &Record) -> Value {
         names
     };
     // PostgreSQL itself creates and removes these files while it runs.
-    let passing = ["postmaster.pid", "postmaster.opts", "current_logfiles", "pg_internal.init"];
+    let transient = ["postmaster.pid", "postmaster.opts", "current_logfiles", "pg_internal.init"];
     let mut data = names(&layout.data());
-    data.retain(|name| !passing.contains(&name.as_str()) && !name.starts_with("backup_"));
+    data.retain(|name| !transient.contains(&name.as_str()) && !name.starts_with("backup_"));
     let planted: Vec<String> = names(&layout.wal())
         .into_iter()
         .filter_map(|name| name.strip_suffix(".history").map(str::to_owned))
         .filter(|id| u32::from_str_radix(id, 16).is_ok_and(|id| id > record.timeline.0))
         .collect();
     let text = |name: &str| std::fs::read_to_string(layout.data().join(name)).unwrap_or_default();
-    // Killing an agent in a switchover may leave a primary that has to be rewound or replaced. Its diverged data stays
-    // until the user deletes it, so ignore that.
+    // Killing an agent during a switchover may leave a primary that has to be rewound or replaced. Its
+    // diverged data stays until the user deletes it, so it is ignored here.
     let mut volume = names(layout.volume());
     volume.retain(|name| name != "diverged" && !name.starts_with("pgdata.diverged"));
     json!({
@@ -197,7 +197,7 @@ async fn server(layout: &Layout, record: &Record) -> anyhow::Result<Value> {
         (SELECT coalesce(string_agg(datname, E'\n'), '') FROM pg_database),
         (SELECT coalesce(string_agg(name, E'\n'), '') FROM pg_settings WHERE pending_restart),
         (SELECT count(*) FROM pg_file_settings WHERE error IS NOT NULL)";
-    let session = Session::open(layout, BOUND).await?;
+    let session = Session::open(layout, STATEMENT_TIMEOUT).await?;
     let row = session.row("read the server's state", ASK, &[]).await?;
     let recovers: bool = row.get(0);
     let timeline = i64::from(record.timeline.0);
@@ -208,7 +208,7 @@ async fn server(layout: &Layout, record: &Record) -> anyhow::Result<Value> {
         "names": row.get::<_, String>(2),
         "receives": row.get::<_, i64>(3),
         "sends to": row.get::<_, String>(5),
-        // A standby's slots are made by its upkeep, every ten seconds.
+        // A standby's slots are ignored, because its agent updates them only every ten seconds.
         "slots": if recovers { Value::Null } else { row.get::<_, String>(6).into() },
         "roles": row.get::<_, String>(7),
         "databases": row.get::<_, String>(8),
@@ -221,7 +221,7 @@ fn promise(layout: &Layout) -> Option<Promise> {
     DurableFile::<Promise>::new(layout.promise()).load().ok().flatten()
 }
 
-/// The record in the Lease.
+/// Parses the record from a Lease.
 pub(crate) fn record(lease: Value) -> Option<Record> {
     match RecordRead::of(serde_json::from_value(lease).ok()?).view(ha::Instant(0), ha::Instant(0)) {
         RecordView::Known { record, .. } => Some(*record),
@@ -241,15 +241,16 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // Ignore objects for stopped members. They exist only if the agent has heard the member since its start, and are
-    // created again when the member returns.
+    // Ignore the slots and similar objects of stopped members. They exist only if the agent has heard the
+    // member since its own start, and are created again when the member returns.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);
     value
 }
 
-/// Sorts lists of members by name instead of by incarnation, and drops the members in `gone`.
+/// Sorts the lines of every string, so that members are ordered by name instead of by incarnation. Drops the
+/// lines about members in `gone`.
 fn sort_lines(value: &mut Value, gone: &[String]) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(|it| sort_lines(it, gone)),

@@ -1,4 +1,5 @@
-//! Receives the steps that agents report, and kills an agent after a certain step.
+//! Receives the steps that agents report, and kills an agent after a chosen step. A step is an action with an
+//! outside effect, such as writing a file, running a statement or updating an object.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
@@ -9,24 +10,24 @@ use std::sync::{Arc, Mutex};
 use serde_json::Value;
 
 use crate::api_server::ApiServer;
-use crate::under_test::{END, GO_ON};
+use crate::under_test::{CONTINUE, KILL_AGENT};
 
 /// One occurrence of a step in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct AgentStep {
     pub name: String,
     /// Which occurrence of this step it is, counting from 1.
     pub nth: usize,
 }
 
-impl std::fmt::Display for Step {
+impl std::fmt::Display for AgentStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { name, nth } = self;
         if *nth == 1 { write!(f, "'{name}'") } else { write!(f, "'{name}', time {nth}") }
     }
 }
 
-/// The steps of one cluster.
+/// Records the steps of one cluster's agents.
 #[derive(Clone)]
 pub struct Steps(Arc<Mutex<StepLog>>);
 
@@ -34,7 +35,7 @@ pub struct Steps(Arc<Mutex<StepLog>>);
 struct StepLog {
     order: Option<KillOrder>,
     /// How often the agent of each member has started.
-    lives: BTreeMap<String, usize>,
+    starts: BTreeMap<String, usize>,
     promises: BTreeMap<String, Value>,
     /// The steps of all members, for the report of a failure.
     all: Vec<String>,
@@ -42,12 +43,12 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// When set, the agent is also killed at the first step that matches, and the scenario begins after that.
+    /// If set, the agent is first killed at the first step that matches, and the scenario begins after that.
     prelude: Option<fn(&str) -> bool>,
-    end_after: Option<Step>,
-    /// Which of the member's agent processes was killed, as counted in `lives`.
-    ended: Option<usize>,
-    taken: Vec<Step>,
+    kill_after: Option<AgentStep>,
+    /// Which of the member's agent processes was killed, as counted in `starts`.
+    killed: Option<usize>,
+    taken: Vec<AgentStep>,
 }
 
 impl Steps {
@@ -65,30 +66,30 @@ impl Steps {
         this
     }
 
-    /// Begins a scenario: the agent of this member is killed after this step. With a prelude it is killed there first,
-    /// and the scenario begins after that.
-    pub fn order_kill(&self, member: &str, prelude: Option<fn(&str) -> bool>, end_after: Option<Step>) {
+    /// Begins a scenario in which this member's agent is killed after the step `kill_after`. With a
+    /// `prelude`, the agent is first killed at a step that matches it, and steps count only from then on.
+    pub fn order_kill(&self, member: &str, prelude: Option<fn(&str) -> bool>, kill_after: Option<AgentStep>) {
         let member = member.to_owned();
-        let order = KillOrder { member, prelude, end_after, ended: None, taken: Vec::new() };
+        let order = KillOrder { member, prelude, kill_after, killed: None, taken: Vec::new() };
         self.0.lock().unwrap().order = Some(order);
     }
 
     /// The steps taken since the scenario began.
-    pub fn taken(&self) -> Vec<Step> {
+    pub fn taken(&self) -> Vec<AgentStep> {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
 
-    /// Whether the scenario has begun: its prelude, if any, is over.
+    /// Whether the prelude, if there is one, is over.
     pub fn begun(&self) -> bool {
         self.0.lock().unwrap().order.as_ref().is_some_and(|order| order.prelude.is_none())
     }
 
     /// Whether the agent was killed as ordered, and whether it has restarted since.
-    pub fn ended(&self) -> (bool, bool) {
+    pub fn killed(&self) -> (bool, bool) {
         let log = self.0.lock().unwrap();
         let Some(order) = &log.order else { return (false, false) };
-        let lives = log.lives.get(&order.member).copied().unwrap_or_default();
-        (order.ended.is_some(), order.ended.is_some_and(|then| lives > then))
+        let starts = log.starts.get(&order.member).copied().unwrap_or_default();
+        (order.killed.is_some(), order.killed.is_some_and(|then| starts > then))
     }
 
     /// The last `count` steps of all members.
@@ -98,26 +99,26 @@ impl Steps {
     }
 
     fn serve_agent(&self, mut agent: UnixStream, root: &Path, api: &ApiServer) {
-        let mut words = BufReader::new(agent.try_clone().unwrap());
-        let Some(member) = whole_line(&mut words) else { return };
-        *self.0.lock().unwrap().lives.entry(member.clone()).or_default() += 1;
-        while let Some(line) = whole_line(&mut words) {
+        let mut reader = BufReader::new(agent.try_clone().unwrap());
+        let Some(member) = whole_line(&mut reader) else { return };
+        *self.0.lock().unwrap().starts.entry(member.clone()).or_default() += 1;
+        while let Some(line) = whole_line(&mut reader) {
             let end = self.record_step(&member, &line, root, api);
-            if agent.write_all(&[if end { END } else { GO_ON }]).is_err() {
+            if agent.write_all(&[if end { KILL_AGENT } else { CONTINUE }]).is_err() {
                 return;
             }
         }
     }
 
-    /// Records the step; returns whether the agent must end now.
+    /// Records the step, and returns whether the agent must be killed now.
     fn record_step(&self, member: &str, line: &str, root: &Path, api: &ApiServer) -> bool {
         let mut log = self.0.lock().unwrap();
         let name = step_name(&mut log.promises, member, line, root, api);
         log.all.push(format!("{member}: {name}"));
-        let alive = log.lives[member];
+        let alive = log.starts[member];
         let Some(order) = log.order.as_mut().filter(|order| order.member == member) else { return false };
-        if let Some(is_it) = order.prelude {
-            let end = is_it(&name);
+        if let Some(matches) = order.prelude {
+            let end = matches(&name);
             if end {
                 order.prelude = None;
                 log.all.push(format!("{member}: ENDED, as every time"));
@@ -125,21 +126,21 @@ impl Steps {
             return end;
         }
         let nth = 1 + order.taken.iter().filter(|step| step.name == name).count();
-        let step = Step { name, nth };
-        let end = order.ended.is_none() && order.end_after.as_ref() == Some(&step);
+        let step = AgentStep { name, nth };
+        let end = order.killed.is_none() && order.kill_after.as_ref() == Some(&step);
         order.taken.push(step);
         if end {
-            order.ended = Some(alive);
+            order.killed = Some(alive);
             log.all.push(format!("{member}: ENDED"));
         }
         end
     }
 }
 
-/// The next complete line; `None` when the agent is gone, even if it was killed in the middle of a line.
-fn whole_line(words: &mut impl BufRead) -> Option<String> {
+/// The next complete line, or `None` when the agent is gone, even if it was killed in the middle of a line.
+fn whole_line(reader: &mut impl BufRead) -> Option<String> {
     let mut line = String::new();
-    words.read_line(&mut line).ok()?;
+    reader.read_line(&mut line).ok()?;
     line.strip_suffix('\n').map(str::to_owned)
 }
 
@@ -148,7 +149,7 @@ pub fn socket(root: &Path) -> PathBuf {
     root.join("steps")
 }
 
-/// The name of a step, without addresses and numbers that grow, so that it is the same in every cluster.
+/// The name of a step, without addresses and growing numbers, so that it is the same in every cluster.
 fn step_name(
     promises: &mut BTreeMap<String, Value>,
     member: &str,
@@ -185,7 +186,7 @@ fn step_name(
     }
 }
 
-/// The fields whose values differ, in words.
+/// The names of the top-level fields whose values differ.
 pub fn differences(old: &Value, new: &Value) -> String {
     let fields = |of: &Value| of.as_object().cloned().unwrap_or_default();
     let (old, new) = (fields(old), fields(new));

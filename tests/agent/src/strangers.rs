@@ -1,63 +1,51 @@
-//! Idle connections from other pods must not make probes fail, cause elections, or keep members out.
+//! Tests that idle connections from other pods do not make probes fail, cause elections, or keep members out.
 //!
-//! Fails if a full listener accepts nothing, if a stranger's connection evicts a member's, or if new connections have
-//! to wait for a free slot.
+//! Fails if a listener at its connection limit accepts nothing, if an idle connection evicts a member's
+//! connection, or if new connections have to wait for a free slot.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::names::ports;
-use ha::{Epoch, LeaderId};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::corrections::{change, until};
-use crate::crash_scenarios::is;
 use crate::test_cluster::TestCluster;
 
-/// The network of this cluster on the loopback.
-const NETWORK: u8 = 222;
-/// Idle connections to each port of each member.
-const STRANGERS: usize = 100;
-/// Seconds for which the test observes the cluster before it restarts a member.
-const WATCHED: usize = 60;
-/// The kubelet's period and time-out of a probe (K7).
+/// The number of idle connections to each port of each member.
+const IDLE_CONNECTIONS: usize = 100;
+/// How many times the test probes each member before it restarts the standby.
+const PROBE_ROUNDS: usize = 60;
+/// The kubelet's period and timeout of a probe (K7).
 const SECOND: Duration = Duration::from_secs(1);
 /// A restarted member must follow the leader within this time, despite the idle connections.
-const RETURN: Duration = Duration::from_secs(20);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs this cluster; returns whether it succeeded.
-pub(crate) async fn run(binaries: &Path, major: u16) -> bool {
-    let cluster = TestCluster::new(NETWORK, binaries, major).await;
-    let outcome = scenario(&cluster).await;
-    cluster.report("strangers", "no probe failed, nobody was elected", &outcome)
-}
-
-async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
+pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     // With a short detection time, members that cannot hear each other elect quickly.
-    change(cluster, &json!({"failover": {"detectionMs": 2000}}));
-    cluster.member("pg-0").start();
-    until("the first leader", || led(cluster, None).map(drop)).await?;
-    cluster.member("pg-1").start();
-    until("its standby", || led(cluster, Some("pg-1")).map(drop)).await?;
-    let before = led(cluster, Some("pg-1")).map_err(anyhow::Error::msg)?;
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
+    cluster.start_both().await?;
+    let epoch_and_leader = || {
+        let record = cluster.record_with_roles("pg-0", Some("pg-1")).map_err(anyhow::Error::msg)?;
+        anyhow::Ok((record.epoch, record.leader))
+    };
+    let before = epoch_and_leader()?;
 
     // Dropping the set closes the connections.
     let mut strangers = JoinSet::new();
     for member in &cluster.members {
         for port in [ports::LIVE, ports::HTTP, ports::PEER] {
             let at = SocketAddr::from((member.address, port));
-            for _ in 0..STRANGERS {
+            for _ in 0..IDLE_CONNECTIONS {
                 strangers.spawn(stay_connected(at));
             }
         }
     }
-    for _ in 0..WATCHED {
+    for _ in 0..PROBE_ROUNDS {
         tokio::time::sleep(SECOND).await;
         for member in &cluster.members {
             probe(member.address, ports::LIVE, "/livez").await?;
@@ -65,21 +53,15 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         }
     }
     cluster.member("pg-1").kill();
-    until("the leader alone", || led(cluster, None).map(drop)).await?;
+    cluster.wait_for_roles("the leader alone", "pg-0", None).await?;
     cluster.member("pg-1").start();
-    let back = until("the standby's return", || led(cluster, Some("pg-1")).map(drop));
-    timeout(RETURN, back).await.with_context(|| format!("no standby within {RETURN:?}"))??;
-    let after = led(cluster, Some("pg-1")).map_err(anyhow::Error::msg)?;
+    let back = cluster.wait_for_roles("the standby's return", "pg-0", Some("pg-1"));
+    timeout(RETURN_TIMEOUT, back)
+        .await
+        .with_context(|| format!("no standby within {RETURN_TIMEOUT:?}"))??;
+    let after = epoch_and_leader()?;
     anyhow::ensure!(before == after, "there was an election: {before:?}, then {after:?}");
     Ok(())
-}
-
-/// The leader pg-0 with its epoch, when it has this standby.
-fn led(cluster: &TestCluster, standby: Option<&str>) -> Result<(Epoch, Option<LeaderId>), String> {
-    match cluster.record() {
-        Some(record) if is(&record, "pg-0", standby) => Ok((record.epoch, record.leader)),
-        record => Err(format!("{record:?}")),
-    }
 }
 
 /// Connects, sends nothing, and connects again when the connection is closed.

@@ -1,6 +1,5 @@
 //! Runs all clusters of the crash tests, and prints the results.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,8 +10,8 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 
 use crate::crash_scenarios::CrashScenario;
-use crate::steps::Step;
-use crate::test_cluster::TestCluster;
+use crate::steps::AgentStep;
+use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{authority, corrections, databases, hba_secret, passwords, strangers};
 
 /// Kills the agent after each of its steps.
@@ -24,10 +23,10 @@ struct Arguments {
     /// With `--all`: start at this step, so that the suite can run in parts.
     #[arg(long, default_value_t = 1)]
     from: usize,
-    /// With `--all`: up to this step.
+    /// With `--all`: stop at this step.
     #[arg(long)]
     to: Option<usize>,
-    /// After how many steps of each scenario to kill the agent.
+    /// The number of steps in each scenario after which the agent is killed.
     #[arg(long, default_value_t = 3)]
     points: usize,
     /// How many clusters run at once.
@@ -44,7 +43,7 @@ struct Arguments {
     verbose: bool,
 }
 
-/// Further tests, each with its own cluster.
+/// The tests without agent crashes. Each has its own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Only {
     /// Slow operations, during which no agent is killed.
@@ -53,7 +52,7 @@ enum Only {
     Corrections,
     /// Passwords that were changed by SQL, and in the Secret.
     Passwords,
-    /// Roles and databases that resources ask for.
+    /// Roles and databases that PostgresRoles and PostgresDatabases ask for.
     Databases,
     /// Idle connections from any pod.
     Strangers,
@@ -63,42 +62,44 @@ enum Only {
     HbaSecret,
 }
 
-/// The result of a scenario in which nobody was killed.
-struct Reference {
-    steps: Vec<Step>,
+/// The steps and the final state of a scenario in which no agent was killed.
+struct ReferenceRun {
+    steps: Vec<AgentStep>,
     end: Value,
 }
 
-/// The references, available when the undisturbed cluster has finished each scenario.
-struct References([watch::Sender<Option<Arc<Reference>>>; CrashScenario::ALL.len()]);
+/// One reference for each scenario. Each becomes available when the reference cluster has finished that
+/// scenario.
+struct ReferenceRuns([watch::Sender<Option<Arc<ReferenceRun>>>; CrashScenario::ALL.len()]);
 
-impl Default for References {
+impl Default for ReferenceRuns {
     fn default() -> Self {
         Self(std::array::from_fn(|_| watch::Sender::new(None)))
     }
 }
 
-impl References {
-    /// Waits for the reference of this scenario. The undisturbed cluster has its own bounds.
-    async fn of(&self, scenario: CrashScenario) -> Arc<Reference> {
-        let mut told = self.0[scenario as usize].subscribe();
-        told.wait_for(Option::is_some).await.unwrap().clone().unwrap()
+impl ReferenceRuns {
+    /// Waits for the reference of this scenario. No timeout is needed, because the reference cluster has its
+    /// own.
+    async fn of(&self, scenario: CrashScenario) -> Arc<ReferenceRun> {
+        let mut reference = self.0[scenario as usize].subscribe();
+        reference.wait_for(Option::is_some).await.unwrap().clone().unwrap()
     }
 
     fn all_known(&self) -> bool {
         self.0.iter().all(|it| it.borrow().is_some())
     }
 
-    /// The last scenario with at least `number` steps.
-    fn last(&self, number: usize) -> Option<usize> {
-        let has = |it: &watch::Sender<Option<Arc<Reference>>>| {
+    /// The index of the last scenario with at least `number` steps.
+    fn last_with_step(&self, number: usize) -> Option<usize> {
+        let has = |it: &watch::Sender<Option<Arc<ReferenceRun>>>| {
             it.borrow().as_ref().is_some_and(|reference| reference.steps.len() >= number)
         };
         self.0.iter().rposition(has)
     }
 
-    /// Steps of the longest scenario.
-    fn most(&self) -> usize {
+    /// The number of steps of the longest scenario.
+    fn most_steps(&self) -> usize {
         let known = self.0.iter().filter_map(|it| it.borrow().clone());
         known.map(|it| it.steps.len()).max().unwrap_or_default()
     }
@@ -107,84 +108,99 @@ impl References {
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let (passed, failed) = runtime.block_on(run(arguments));
+    let (passed, failed) = runtime.block_on(run_suite(arguments));
     println!("{passed} passed, {failed} failed");
     if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-async fn run(arguments: Arguments) -> (usize, usize) {
-    let directory = PathBuf::from(std::env::var_os("MATRIARCH_POSTGRES").expect("the directory of programs"));
-    let binaries = Binaries::at(&directory).expect("the programs of a server");
-    if arguments.only == Some(Only::Slow) {
-        let well = crate::slow::run(&binaries, arguments.verbose).await;
-        return (usize::from(well), usize::from(!well));
+/// Runs the tests that `only` selects and that need no reference. Returns how many passed and how many
+/// failed.
+async fn run_without_crashes(only: Option<Only>, binaries: &Binaries) -> (usize, usize) {
+    let (mut passed, mut failed) = (0, 0);
+    if matches!(only, None | Some(Only::Corrections)) {
+        (passed, failed) = corrections::run_all(binaries).await;
     }
-    let (mut corrected, mut not_corrected) = (0, 0);
-    if matches!(arguments.only, None | Some(Only::Corrections)) {
-        (corrected, not_corrected) = corrections::all(binaries.directory(), binaries.major().0).await;
-    }
-    for cluster in [Only::Passwords, Only::Databases, Only::Strangers, Only::Authority, Only::HbaSecret] {
-        if arguments.only.is_none_or(|only| only == cluster) {
-            let (directory, major) = (binaries.directory(), binaries.major().0);
-            let well = match cluster {
-                Only::Passwords => passwords::run(directory, major).await,
-                Only::Databases => databases::run(directory, major).await,
-                Only::Strangers => strangers::run(directory, major).await,
-                Only::HbaSecret => hba_secret::run(directory, major).await,
-                _ => authority::run(directory, major).await,
-            };
-            corrected += usize::from(well);
-            not_corrected += usize::from(!well);
+    for (test, name, network) in [
+        (Only::Passwords, "passwords", 220),
+        (Only::Databases, "databases", 221),
+        (Only::Strangers, "strangers", 222),
+        (Only::Authority, "authority", 223),
+        (Only::HbaSecret, "hba-secret", 224),
+    ] {
+        if only.is_some_and(|only| only != test) {
+            continue;
         }
+        let (cluster, start) = (TestCluster::new(network, binaries).await, Instant::now());
+        let outcome = match test {
+            Only::Passwords => passwords::scenario(&cluster).await,
+            Only::Databases => databases::scenario(&cluster).await,
+            Only::Strangers => strangers::scenario(&cluster).await,
+            Only::HbaSecret => hba_secret::scenario(&cluster).await,
+            _ => authority::scenario(&cluster).await,
+        };
+        if cluster.report(name, start, &outcome) { passed += 1 } else { failed += 1 }
     }
-    if arguments.only.is_some() || not_corrected > 0 {
-        return (corrected, not_corrected);
+    (passed, failed)
+}
+
+/// Returns how many tests passed and how many failed.
+async fn run_suite(arguments: Arguments) -> (usize, usize) {
+    let binaries = postgres_binaries();
+    if arguments.only == Some(Only::Slow) {
+        let succeeded = crate::slow::run(&binaries, arguments.verbose).await;
+        return (usize::from(succeeded), usize::from(!succeeded));
+    }
+    let (other_passed, other_failed) = run_without_crashes(arguments.only, &binaries).await;
+    if arguments.only.is_some() || other_failed > 0 {
+        return (other_passed, other_failed);
     }
     let start = Instant::now();
-    let references = Arc::new(References::default());
-    let room = Arc::new(Semaphore::new(arguments.at_once));
+    let references = Arc::new(ReferenceRuns::default());
+    let permits = Arc::new(Semaphore::new(arguments.at_once));
     let spread = (!arguments.all && arguments.step.is_none()).then_some(arguments.points);
     let mut running = tokio::task::JoinSet::new();
     let verbose = arguments.verbose;
-    let mut disturb = |number: usize| {
-        let (references, room, binaries) = (Arc::clone(&references), Arc::clone(&room), binaries.clone());
+    let mut spawn_with_kills = |number: usize| {
+        let (references, permits, binaries) =
+            (Arc::clone(&references), Arc::clone(&permits), binaries.clone());
         running.spawn(async move {
-            let _room = room.acquire_owned().await.unwrap();
+            let _permit = permits.acquire_owned().await.unwrap();
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // The other clusters may start before the undisturbed one has finished: they wait for each reference.
+    // These clusters may start before the reference cluster has finished, because they wait for each
+    // reference.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
         None => 1..=arguments.points,
     };
-    let then = first.end() + 1;
+    let next_step = first.end() + 1;
     let slow = arguments.step.is_none().then(|| {
         let binaries = binaries.clone();
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || runtime.block_on(crate::slow::run(&binaries, verbose)))
     });
-    first.for_each(&mut disturb);
+    first.for_each(&mut spawn_with_kills);
     if !run_reference(&binaries, &references, verbose).await {
-        return (corrected, 1);
+        return (other_passed, 1);
     }
     if arguments.all && arguments.step.is_none() {
-        let last = arguments.to.map_or(references.most(), |to| to.min(references.most()));
-        (then..=last).for_each(&mut disturb);
+        let last = arguments.to.map_or(references.most_steps(), |to| to.min(references.most_steps()));
+        (next_step..=last).for_each(&mut spawn_with_kills);
     }
     let (mut passed, mut failed, mut missed) = (0, 0, 0);
     while let Some(counts) = running.join_next().await {
         // A panic in the test counts as a failure, too.
-        let (more, fewer, not_taken) = counts.unwrap_or((0, 1, 0));
-        passed += more;
-        failed += fewer;
-        missed += not_taken;
+        let (more_passed, more_failed, more_missed) = counts.unwrap_or((0, 1, 0));
+        passed += more_passed;
+        failed += more_failed;
+        missed += more_missed;
     }
     if let Some(slow) = slow {
-        let well = slow.await.unwrap_or(false);
-        passed += usize::from(well);
-        failed += usize::from(!well);
+        let succeeded = slow.await.unwrap_or(false);
+        passed += usize::from(succeeded);
+        failed += usize::from(!succeeded);
     }
     println!(
         "{passed} times killed, {missed} steps never came again, {:.1} s",
@@ -195,29 +211,29 @@ async fn run(arguments: Arguments) -> (usize, usize) {
         println!("too many steps never came");
         failed += 1;
     }
-    (passed + corrected, failed)
+    (passed + other_passed, failed)
 }
 
-/// Runs the cluster in which nobody is killed; returns whether it succeeded.
-async fn run_reference(binaries: &Binaries, references: &References, verbose: bool) -> bool {
-    let cluster = TestCluster::new(1, binaries.directory(), binaries.major().0).await;
+/// Runs the reference cluster, in which no agent is killed. Returns whether it succeeded.
+async fn run_reference(binaries: &Binaries, references: &ReferenceRuns, verbose: bool) -> bool {
+    let cluster = TestCluster::new(1, binaries).await;
     for scenario in CrashScenario::ALL {
         let start = Instant::now();
         match scenario.run(&cluster, None, None).await {
-            Ok(told) => {
+            Ok(result) => {
                 println!(
                     "{}: {} steps, {:.1} s",
                     scenario.name(),
-                    told.steps.len(),
+                    result.steps.len(),
                     start.elapsed().as_secs_f64()
                 );
                 if verbose {
-                    for (number, step) in told.steps.iter().enumerate() {
+                    for (number, step) in result.steps.iter().enumerate() {
                         println!("    {:>3} {step}", number + 1);
                     }
-                    println!("{:#}", told.end);
+                    println!("{:#}", result.end);
                 }
-                let reference = Reference { steps: told.steps, end: told.end };
+                let reference = ReferenceRun { steps: result.steps, end: result.end };
                 references.0[scenario as usize].send_replace(Some(Arc::new(reference)));
             }
             Err(error) => {
@@ -230,7 +246,7 @@ async fn run_reference(binaries: &Binaries, references: &References, verbose: bo
     replays(&cluster)
 }
 
-/// Whether the simulator makes the same decisions as the agents from the same views.
+/// Whether the simulator, given the same views, makes the same decisions as the agents did.
 fn replays(cluster: &TestCluster) -> bool {
     cluster.members.iter().all(|member| match member.replay() {
         Ok(same) => {
@@ -244,20 +260,24 @@ fn replays(cluster: &TestCluster) -> bool {
     })
 }
 
-/// Runs a cluster in which the agent is killed once in each scenario. Returns how many scenarios succeeded, how many
-/// failed, and in how many the step never came.
+/// Runs a cluster in which the agent is killed once in each scenario: after step `number`, or, with `spread`,
+/// after the `number`th of that many evenly spread steps. Returns how many scenarios succeeded, how many
+/// failed, and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,
-    references: &References,
+    references: &ReferenceRuns,
     binaries: &Binaries,
     verbose: bool,
 ) -> (usize, usize, usize) {
     let network = u8::try_from(number + 1).expect("clusters have networks of their own");
-    let cluster = TestCluster::new(network, binaries.directory(), binaries.major().0).await;
+    let cluster = TestCluster::new(network, binaries).await;
     let (mut passed, mut missed) = (0, 0);
     for scenario in CrashScenario::ALL {
-        if references.all_known() && references.last(number) < Some(scenario as usize) && spread.is_none() {
+        if references.all_known()
+            && references.last_with_step(number) < Some(scenario as usize)
+            && spread.is_none()
+        {
             break;
         }
         let reference = references.of(scenario).await;
@@ -274,26 +294,20 @@ async fn run_with_kills(
             _ => format!("{}: nobody killed", scenario.name()),
         };
         let start = Instant::now();
-        let wanted = Some(&reference.end);
-        match tokio::time::timeout(Duration::from_secs(1200), scenario.run(&cluster, step.clone(), wanted))
-            .await
-        {
-            Ok(Ok(told)) if step.is_none() => drop(told),
-            Ok(Ok(told)) if told.ended => {
+        let outcome = scenario.run(&cluster, step.clone(), Some(&reference.end));
+        let outcome = tokio::time::timeout(Duration::from_secs(1200), outcome).await;
+        match outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("it hangs"))) {
+            Ok(_) if step.is_none() => {}
+            Ok(result) if result.killed => {
                 println!("{name}: ok, {:.1} s", start.elapsed().as_secs_f64());
                 passed += 1;
             }
-            Ok(Ok(_)) => {
+            Ok(_) => {
                 println!("{name}: the step never came");
                 missed += 1;
             }
-            Ok(Err(error)) => {
+            Err(error) => {
                 println!("{name}: FAILED in cluster {}: {error:#}", cluster.number);
-                report(&cluster, verbose);
-                return (passed, 1, missed);
-            }
-            Err(_) => {
-                println!("{name}: FAILED in cluster {}: it hangs", cluster.number);
                 report(&cluster, verbose);
                 return (passed, 1, missed);
             }
@@ -307,7 +321,5 @@ pub(crate) fn report(cluster: &TestCluster, verbose: bool) {
     if let Some(record) = cluster.record() {
         println!("the record: {}", serde_json::to_string(&record).unwrap_or_default());
     }
-    for member in &cluster.members {
-        println!("{} said last:\n{}", member.name, member.log(verbose));
-    }
+    cluster.print_logs(verbose);
 }

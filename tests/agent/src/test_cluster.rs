@@ -1,35 +1,44 @@
-//! One cluster of two members with an API server and a client of its own.
+//! A test cluster of two members, with its own API server and a client that writes continuously.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use api::names;
+use api::settings::MemberSettings;
 use ha::Record;
+use postgres::Binaries;
+use serde_json::Value;
 
-use crate::api_server::ApiServer;
+use crate::api_server::{self, ApiServer};
 use crate::member::Member;
 use crate::objects::{self, CLUSTER, TestSettings};
 use crate::scratch::Scratch;
 use crate::state;
 use crate::steps::Steps;
-use crate::writer::Writer;
+use crate::writer::RowWriter;
 
-/// The cluster. Dropping it ends every process of it.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Dropping the cluster kills all its processes.
 pub(crate) struct TestCluster {
     pub(crate) number: u8,
     pub(crate) members: Vec<Member>,
     pub(crate) api: ApiServer,
     pub(crate) steps: Steps,
-    pub(crate) writer: Writer,
+    pub(crate) writer: RowWriter,
     major: u16,
     addresses: BTreeMap<String, Ipv4Addr>,
     root: Scratch,
 }
 
 impl TestCluster {
-    /// Two empty volumes, nothing started. Each cluster has a network of its own on the loopback.
-    pub(crate) async fn new(number: u8, binaries: &Path, major: u16) -> Self {
+    /// Creates two members with empty volumes in the loopback network `127.1.<number>.0/24`, without starting
+    /// them.
+    pub(crate) async fn new(number: u8, binaries: &Binaries) -> Self {
+        let (binaries, major) = (binaries.directory(), binaries.major().0);
         let root = Scratch::new_in(&std::env::temp_dir(), "w").unwrap();
         let at = |host: u8| Ipv4Addr::new(127, 1, number, host);
         let api = ApiServer::start((at(10), 8001).into()).await;
@@ -41,7 +50,7 @@ impl TestCluster {
             .map(|(name, address)| Member::new(root.path(), name, *address, &api.at.to_string(), binaries))
             .collect();
         let steps = Steps::listen(root.path(), api.clone());
-        let writer = Writer::start(api.clone());
+        let writer = RowWriter::start(api.clone());
         Self { number, members, api, steps, writer, major, addresses, root }
     }
 
@@ -49,18 +58,23 @@ impl TestCluster {
         self.root.path()
     }
 
-    /// Prints how a scenario ended, after a failure with the members' logs. Returns whether it succeeded.
-    pub(crate) fn report(&self, scenario: &str, success: &str, outcome: &anyhow::Result<()>) -> bool {
+    /// Prints the result of a test, and the members' logs after a failure. Returns whether the test
+    /// succeeded.
+    pub(crate) fn report(&self, test: &str, start: Instant, outcome: &anyhow::Result<()>) -> bool {
         match outcome {
-            Ok(()) => println!("{scenario}: {success}"),
+            Ok(()) => println!("{test}: ok, {:.1} s", start.elapsed().as_secs_f64()),
             Err(error) => {
-                println!("{scenario}: FAILED: {error:#}");
-                for member in &self.members {
-                    println!("{} said last:\n{}", member.name, member.log(true));
-                }
+                println!("{test}: FAILED: {error:#}");
+                self.print_logs(true);
             }
         }
         outcome.is_ok()
+    }
+
+    pub(crate) fn print_logs(&self, whole: bool) {
+        for member in &self.members {
+            println!("the log of {}:\n{}", member.name, member.log(whole));
+        }
     }
 
     pub(crate) fn member(&self, name: &str) -> &Member {
@@ -71,8 +85,83 @@ impl TestCluster {
         state::record(self.api.get("leases", &names::lease(CLUSTER))?)
     }
 
-    /// Writes the members' settings, as the operator does.
+    /// Returns the record, or an error unless it [`has_roles`].
+    pub(crate) fn record_with_roles(&self, leader: &str, standby: Option<&str>) -> Result<Record, String> {
+        match self.record() {
+            Some(record) if has_roles(&record, leader, standby) => Ok(record),
+            record => Err(format!("{record:?}")),
+        }
+    }
+
+    pub(crate) async fn wait_for_roles(
+        &self,
+        what: &str,
+        leader: &str,
+        standby: Option<&str>,
+    ) -> anyhow::Result<()> {
+        until(what, || self.record_with_roles(leader, standby).map(drop)).await
+    }
+
+    /// Starts `pg-0` as the leader, and then `pg-1` as its standby.
+    pub(crate) async fn start_both(&self) -> anyhow::Result<()> {
+        self.member("pg-0").start();
+        self.wait_for_roles("the first leader", "pg-0", None).await?;
+        self.member("pg-1").start();
+        self.wait_for_roles("its standby", "pg-0", Some("pg-1")).await
+    }
+
+    /// The status of the PostgresCluster.
+    pub(crate) fn status(&self) -> Value {
+        self.api.get("postgresclusters", CLUSTER).unwrap_or_default()["status"].clone()
+    }
+
+    /// Returns the status, or an error unless it names this leader.
+    pub(crate) fn status_from(&self, leader: &str) -> Result<Value, String> {
+        let status = self.status();
+        if status["master"] == leader { Ok(status) } else { Err(format!("{} leads", status["master"])) }
+    }
+
+    pub(crate) fn settings(&self) -> MemberSettings {
+        let map = self.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
+        MemberSettings::from_json(map["data"][names::SETTINGS_KEY].as_str().unwrap()).unwrap()
+    }
+
+    /// Changes the members' settings by a merge patch, as the operator does after an edit of the spec.
+    pub(crate) fn change_settings(&self, patch: &Value) {
+        let mut wanted = serde_json::to_value(self.settings()).unwrap();
+        api_server::merge(&mut wanted, patch);
+        let mut map = self.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
+        map["data"][names::SETTINGS_KEY] = wanted.to_string().into();
+        self.api.put("configmaps", map);
+    }
+
+    /// Replaces the members' settings, as the operator does.
     pub(crate) fn apply_settings(&self, settings: TestSettings<'_>) {
         objects::put_settings(&self.api, self.major, &self.addresses, settings);
     }
+}
+
+/// The PostgreSQL programs in the directory that `MATRIARCH_POSTGRES` names.
+pub(crate) fn postgres_binaries() -> Binaries {
+    let directory = PathBuf::from(std::env::var_os("MATRIARCH_POSTGRES").expect("the directory of programs"));
+    Binaries::at(&directory).expect("the programs of a server")
+}
+
+/// Whether the record has this leader and only this standby, and no promotion or change of electorate is in
+/// progress.
+pub(crate) fn has_roles(record: &Record, leader: &str, standby: Option<&str>) -> bool {
+    let leads = record.leader.as_ref().is_some_and(|it| it.name.0 == leader);
+    let [electorate] = record.electorates.as_slice() else { return false };
+    let members: BTreeSet<&str> = electorate.members.iter().map(|it| it.name.0.as_str()).collect();
+    leads && members == standby.into_iter().collect() && record.fence_xid.is_some()
+}
+
+/// Polls `check` until it succeeds. After [`WAIT_TIMEOUT`], fails with the last error.
+pub(crate) async fn until(what: &str, check: impl Fn() -> Result<(), String>) -> anyhow::Result<()> {
+    let start = Instant::now();
+    while let Err(why) = check() {
+        anyhow::ensure!(start.elapsed() < WAIT_TIMEOUT, "{what}: not within {WAIT_TIMEOUT:?}: {why}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }

@@ -1,40 +1,40 @@
-//! Runs the real agent, but reports each step to the test, which lets the agent continue or ends it there.
+//! Runs the real agent, but reports each step to the test, which decides whether the agent continues or is
+//! killed.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use agent::cli::{Cli, Mode};
+use agent::cli::{AgentCli, AgentMode};
 use clap::Parser as _;
 use kubernetes::client::Origin;
 use postgres::steps::{self, StepKind};
 use rustix::process::{Signal, getpid, kill_process};
 
-/// The variable with the socket on which the test listens.
+/// The environment variable with the path of the socket on which the test listens.
 pub const SOCKET: &str = "MATRIARCH_STEPS";
-/// The answer that lets the agent continue.
-pub const GO_ON: u8 = b'g';
-/// The answer that ends the agent.
-pub const END: u8 = b'k';
+/// The test's answers to a reported step.
+pub const CONTINUE: u8 = b'g';
+pub const KILL_AGENT: u8 = b'k';
 
-static TEST: Mutex<Option<UnixStream>> = Mutex::new(None);
+static TEST_CONNECTION: Mutex<Option<UnixStream>> = Mutex::new(None);
 
 /// Runs as supervisor or agent.
 pub fn main() -> ExitCode {
-    let ended = match Cli::parse().mode {
-        Mode::Run(config) => {
+    let ended = match AgentCli::parse().mode {
+        AgentMode::Run(config) => {
             if let Some(socket) = std::env::var_os(SOCKET) {
                 let mut test = UnixStream::connect(socket).unwrap();
                 writeln!(test, "{}", config.pod_name).unwrap();
-                *TEST.lock().unwrap() = Some(test);
-                steps::set_watcher(watcher);
+                *TEST_CONNECTION.lock().unwrap() = Some(test);
+                steps::set_watcher(report_step);
             }
             telemetry::init().unwrap();
             // Use a kubeconfig, because the test may not write the files of a service account.
             agent::run::run(*config, Origin::Infer)
         }
-        mode => Cli { mode }.run(),
+        mode => AgentCli { mode }.run(),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -45,36 +45,36 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Programs that only read.
-const READERS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
-/// Messages with which a program begins a new phase. Its other output only reports progress.
-const PARTS: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
-/// Name prefixes of read-only statements. Every other statement counts as a step.
-const QUESTIONS: [&str; 9] =
+/// Programs that only read, and therefore are not steps.
+const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
+/// Messages with which a program begins a new phase. These are steps, unlike its progress reports.
+const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
+/// The prefixes of the names of read-only statements. Every other statement counts as a step.
+const READ_ONLY_STATEMENTS: [&str; 9] =
     ["ask whether ", "count ", "find ", "list ", "look ", "name the probe", "observe ", "read ", "it is "];
 
-fn watcher(kind: StepKind, what: &str) {
+fn report_step(kind: StepKind, what: &str) {
     let begins = |words: &[&str]| words.iter().any(|word| what.starts_with(word));
-    let nothing = match kind {
+    let is_ignored = match kind {
         StepKind::Program => {
-            let part = PARTS.iter().any(|part| what.contains(part));
-            begins(&READERS) || (what.contains(" says ") && !part)
+            let part = PHASE_MESSAGES.iter().any(|part| what.contains(part));
+            begins(&READ_ONLY_PROGRAMS) || (what.contains(" says ") && !part)
         }
-        StepKind::Statement => begins(&QUESTIONS),
+        StepKind::Statement => begins(&READ_ONLY_STATEMENTS),
         StepKind::Supervisor => what == "heartbeat",
         // Events are not steps: they are sent in the background, and nothing waits for them.
         StepKind::Api => what.ends_with(" events"),
         StepKind::File | StepKind::Signal => false,
     };
-    if nothing {
+    if is_ignored {
         return;
     }
-    let mut test = TEST.lock().unwrap();
-    let mut answer = [GO_ON];
+    let mut test = TEST_CONNECTION.lock().unwrap();
+    let mut answer = [CONTINUE];
     let asked = test.as_mut().is_some_and(|test| {
         writeln!(test, "{kind:?} {what}").is_ok() && test.read_exact(&mut answer).is_ok()
     });
-    if asked && answer == [END] {
+    if asked && answer == [KILL_AGENT] {
         kill_process(getpid(), Signal::KILL).unwrap();
         // Do nothing more until the signal takes effect.
         loop {

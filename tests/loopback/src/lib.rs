@@ -1,8 +1,8 @@
 //! Reserves loopback ports for the servers that tests start.
 //!
-//! Binding to port 0 is unreliable: once that port is released, the kernel may assign it to an outgoing connection, and
-//! the server then cannot start or restart. This crate returns ports below the ephemeral range. Each stays reserved
-//! until the test process exits, even while its server is stopped.
+//! Binding to port 0 is unreliable: once that port is released, the kernel may assign it to an outgoing
+//! connection, and the server then cannot start or restart. This crate returns ports below the ephemeral
+//! range. Each stays reserved until the test process exits, even while its server is stopped.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -10,20 +10,21 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Mutex;
 
-/// Below 32 768, where Linux begins to choose ports by itself (`net.ipv4.ip_local_port_range`), and above those that
-/// common services have.
+/// Linux's ephemeral ports begin at 32768 (`net.ipv4.ip_local_port_range`), and common services use ports
+/// below this range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// One abstract Unix socket per port reserves it against other test processes. Like ports, abstract names belong to a
-/// network namespace and are released when the process exits.
-static KEPT: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
+/// One abstract Unix socket per port reserves it against other test processes. Like ports, abstract names
+/// belong to a network namespace and are released when the process exits.
+static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// Returns a free port of 127.0.0.1, reserved for this process until it exits.
 ///
 /// # Errors
 /// If no port is left, or the machine has no loopback interface.
 pub fn port() -> io::Result<u16> {
-    let mut kept = KEPT.lock().map_err(|_| io::Error::other("a thread died while it took a port"))?;
+    let mut reservations =
+        RESERVATIONS.lock().map_err(|_| io::Error::other("a thread died while it took a port"))?;
     for port in PORTS {
         let name = SocketAddr::from_abstract_name(format!("matriarch/port/{port}"))?;
         let claim = match UnixDatagram::bind_addr(&name) {
@@ -34,7 +35,7 @@ pub fn port() -> io::Result<u16> {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(error),
             Ok(_) => {
-                kept.push(claim);
+                reservations.push(claim);
                 return Ok(port);
             }
         }
@@ -47,7 +48,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn no_port_is_given_twice_and_none_that_somebody_has() {
+    fn ports_are_unique_and_not_in_use() {
         let first = super::port().unwrap();
         let taken = std::net::TcpListener::bind(("127.0.0.1", first + 1));
         let more: BTreeSet<u16> = (0..50).map(|_| super::port().unwrap()).collect();
@@ -57,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_do_not_get_them() {
+    fn ports_are_below_the_ephemeral_range() {
         let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
         let lowest: u16 = range.split_whitespace().next().unwrap().parse().unwrap();
         assert!(lowest >= super::PORTS.end, "this machine gives connections ports from {lowest}");

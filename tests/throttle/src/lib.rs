@@ -1,6 +1,7 @@
 //! Limits the I/O rate of a process, to simulate a slow disk on any machine.
 //!
-//! The process runs in short bursts. After each, it is stopped for as long as the disk would have needed for its I/O.
+//! The process runs in short bursts. After each, it is stopped for as long as the disk would have needed for
+//! its I/O.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +11,11 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 
-/// The process runs for about this long at a time, which is enough for some pages.
-const MOMENT: Duration = Duration::from_micros(50);
-/// The longest wait for the process to do any I/O in a burst, since it may have to wait for a CPU first.
-const LONGEST_MOMENT: Duration = Duration::from_millis(5);
-/// The pause after a burst without I/O.
-const IDLE: Duration = Duration::from_millis(10);
+/// A burst lasts about this long, which is enough to read or write a few pages.
+const BURST: Duration = Duration::from_micros(50);
+/// The longest wait for any I/O in a burst. The process may have to wait for a CPU first.
+const MAX_BURST: Duration = Duration::from_millis(5);
+const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Throttles a process until this value is dropped.
 #[derive(Debug)]
@@ -31,19 +31,20 @@ impl Throttle {
         let done = Arc::new(AtomicBool::new(false));
         let ended = Arc::clone(&done);
         let thread = std::thread::spawn(move || {
-            let unpinned = share_a_processor(pid);
-            let mut pause = IDLE;
+            let unpinned = pin_to_same_cpu(pid);
+            let mut pause = IDLE_PAUSE;
             while !ended.load(Ordering::Relaxed) && signal(pid, Signal::STOP) {
                 std::thread::park_timeout(pause);
-                let before = moved(pid);
+                let before = io_bytes(pid);
                 signal(pid, Signal::CONT);
                 let began = Instant::now();
-                while began.elapsed() < LONGEST_MOMENT && moved(pid) == before {
-                    std::thread::sleep(MOMENT);
+                while began.elapsed() < MAX_BURST && io_bytes(pid) == before {
+                    std::thread::sleep(BURST);
                 }
                 signal(pid, Signal::STOP);
-                let bytes = u32::try_from(moved(pid).saturating_sub(before)).unwrap_or(u32::MAX);
-                pause = if bytes == 0 { IDLE } else { Duration::from_secs(1) * bytes / bytes_per_second };
+                let bytes = u32::try_from(io_bytes(pid).saturating_sub(before)).unwrap_or(u32::MAX);
+                pause =
+                    if bytes == 0 { IDLE_PAUSE } else { Duration::from_secs(1) * bytes / bytes_per_second };
             }
             signal(pid, Signal::CONT);
             if let Some(processors) = unpinned {
@@ -67,8 +68,8 @@ impl Drop for Throttle {
 
 /// Pins this thread and the process to the same CPU. Returns the previous affinity of the process.
 ///
-/// On another CPU, the process would run at full speed whenever this thread has to wait on a busy machine.
-fn share_a_processor(pid: i32) -> Option<CpuSet> {
+/// On another CPU, the process would run at full speed whenever a busy machine delays this thread.
+fn pin_to_same_cpu(pid: i32) -> Option<CpuSet> {
     let pid = Pid::from_raw(pid)?;
     let before = sched_getaffinity(Some(pid)).ok()?;
     let mut one = CpuSet::new();
@@ -83,7 +84,7 @@ fn signal(pid: i32, signal: Signal) -> bool {
 }
 
 /// The bytes that the process has read and written.
-fn moved(pid: i32) -> u64 {
+fn io_bytes(pid: i32) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     let counts = io.lines().take(2).filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
     counts.sum()
