@@ -1,8 +1,8 @@
-//! What a decision can order: changes of the record, of the write route, and of the own PostgreSQL.
+//! The actions that a decision can order: on the record, on the write route, and on the local PostgreSQL.
 //!
-//! A different part of the driver carries out each kind. Each kind has its own type, which is matched exhaustively, so
-//! a new action does not compile until it is handled. Actions carry their preconditions; the driver checks them again
-//! just before it acts, and drops the action if they no longer hold.
+//! A different part of the agent's driver executes each kind. Each kind has its own type, which is matched
+//! exhaustively, so a new action does not compile until it is handled. The driver checks an action's
+//! preconditions again just before it acts, and drops the action if they no longer hold.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::types::{Epoch, MemberId, Timeline, Version};
 use crate::view::{Names, Upstream};
 
-/// Why a compare-and-swap is tried.
+/// The reason for a compare-and-swap on the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Purpose {
@@ -22,21 +22,21 @@ pub enum Purpose {
     Win,
     /// A promotion that a human forced, although acknowledged commits may be lost by it.
     Force,
-    /// The recorded leader leads on under a higher epoch (I13).
+    /// The recorded leader raises the epoch and remains the leader (I13).
     LeadOn,
-    /// The epoch is committed: older electorates go, `fenceXid` is recorded (§4 step 9).
+    /// Commits the epoch: removes the older electorates and records `fenceXid` (§4 step 9).
     CommitEpoch,
-    /// {old} → {old, new} (§6).
+    /// Adds an electorate: {old} → {old, new} (§6).
     Widen,
-    /// {old, new} → {new} (§6).
+    /// Removes the older electorates: {old, new} → {new} (§6).
     Narrow,
-    /// A planned change of leader is announced, or called off.
+    /// Announces or cancels a switchover, or records that the leader has stopped cleanly.
     Handover,
-    /// Asynchronous mode: authority renewed.
+    /// Renews, adds or removes the lease of asynchronous mode.
     Renew,
 }
 
-/// A compare-and-swap that a decision wants: this content, if the Lease still has that version.
+/// A compare-and-swap: write `record` if the Lease still has the version `expect`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "do", rename = "swap", rename_all = "camelCase")]
 pub struct Swap {
@@ -47,16 +47,16 @@ pub struct Swap {
 }
 
 impl Swap {
-    /// The driver calls this only when the API server has confirmed the swap: by its answer, or by a fresh read
-    /// that shows exactly this content.
+    /// Turns this swap into a fence token. Call it only after the API server has confirmed the swap, either
+    /// by its response or by a fresh read that shows exactly this content.
     #[must_use]
     pub fn won(self, version: Version) -> FenceToken {
         FenceToken { epoch: self.record.epoch, timeline: self.record.timeline, version }
     }
 }
 
-/// Proof of a won compare-and-swap. `Promote` and `StartPrimary` consume it. An agent gets one only from
-/// [`Swap::won`]. `FenceToken::read` also makes one, but only to replay a decision log.
+/// Proof of a won compare-and-swap, consumed by `Promote` and `StartPrimary`. In a released program,
+/// [`Swap::won`] is the only way to get a token.
 #[derive(Debug, PartialEq, Eq, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceToken {
@@ -66,8 +66,9 @@ pub struct FenceToken {
 }
 
 impl FenceToken {
-    /// For [`crate::decision_log::Replay`] only, whose decisions nobody carries out.
-    pub(crate) fn read(epoch: Epoch, timeline: Timeline, version: Version) -> Self {
+    /// Creates a token without a won swap, to replay a decision log. Replayed decisions are never executed.
+    #[cfg(any(test, feature = "switchable-rules"))]
+    pub(crate) fn from_log(epoch: Epoch, timeline: Timeline, version: Version) -> Self {
         Self { epoch, timeline, version }
     }
 
@@ -84,20 +85,19 @@ impl FenceToken {
     }
 }
 
-/// How Postgres is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum StopMode {
-    /// SIGKILL to every process: the only way to fence (§5).
+    /// Sends SIGKILL to every process. Only this mode is safe for fencing (§5).
     Immediate,
-    /// A clean stop, which sends all WAL to the standbys. If it takes too long, it becomes an immediate one.
+    /// Shuts down cleanly, which sends all WAL to the standbys. Falls back to `Immediate` after a timeout.
     Fast,
 }
 
-/// An action, grouped by the part of the driver that carries it out. The driver runs a decision's actions in order and
-/// reports the result in the next view.
+/// An action, grouped by the part of the driver that executes it. The driver runs the actions of a decision
+/// in order and reports the result in the next view.
 ///
-/// A log shows an action as one object whose field `do` names it: that is why each kind has this field.
+/// Every kind serializes as one object whose field `do` names the action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Action {
@@ -110,7 +110,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Its name in logs for people.
+    /// The action's name in human-readable logs.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Swap(_) => "swap",
@@ -139,13 +139,14 @@ impl From<ServerAction> for Action {
     }
 }
 
-/// A change of the EndpointSlices that lead clients to the leader.
+/// A change to the EndpointSlices that route clients to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum RouteAction {
-    /// Point `pgwrite` here, guarded by the epoch; then `pgread`; then labels; then status (§4 step 8, K4).
+    /// Point `pgwrite` at this pod unless it has a newer epoch. Then update `pgread`, the labels and the
+    /// status, in this order (§4 step 8, K4).
     Publish { epoch: Epoch },
-    /// Empty the slices, if they still point here (K3).
+    /// Empty the slices if they still point at this pod (K3).
     Retract,
 }
 
@@ -153,7 +154,7 @@ pub enum RouteAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum ServerAction {
-    /// Run initdb on an empty volume. Before, the promise durably says `Unrecorded`.
+    /// Durably mark the promise as `Unrecorded`, then run initdb on the empty volume.
     Initialise,
     /// Remove a data directory that was never recorded. The driver checks again that the promise says
     /// `Unrecorded`.
@@ -162,25 +163,25 @@ pub enum ServerAction {
     Clone { from: Upstream },
     /// Rewind a stopped, diverged data directory to the leader's timeline.
     Rewind {
-        /// Its control file shows the recorded timeline (I12).
+        /// The leader, whose control file already shows the recorded timeline (I12).
         from: Upstream,
     },
-    /// Replace a directory that can neither stream nor be rewound by a clone of the leader's. If an electorate
-    /// counts on the old copy, it stays until the new one is complete (S6).
+    /// Replace a directory that can neither stream nor be rewound with a clone of the leader. If an
+    /// electorate names this member, the old copy stays until the new one is complete (S6).
     Reclone {
         from: Upstream,
-        /// The directory may hold WAL that the leader lacks; it is kept beside the new copy.
+        /// The directory may hold WAL that the leader lacks. That WAL is kept beside the new copy.
         diverged: bool,
     },
     /// Start with `standby.signal` and without an upstream.
     StartStandby,
-    /// Start out of recovery, with a closed gate.
+    /// Start as a primary with a closed gate.
     StartPrimary {
         fence: FenceToken,
-        /// In force before the first commit.
+        /// Must be in effect before the first commit.
         names: Names,
     },
-    /// Stream from this leader; durably remember its epoch first.
+    /// Durably store the leader's epoch, then stream from the leader.
     Follow { upstream: Upstream },
     /// Stop PostgreSQL.
     Stop { mode: StopMode },
@@ -190,16 +191,16 @@ pub enum ServerAction {
         /// Acknowledge nothing of an epoch below this one.
         below: Epoch,
     },
-    /// Keep the won record, close the gate, set the names, plant history files, promote, and checkpoint (§4
-    /// steps 6 and 7).
+    /// Store the won record, close the gate, set the synchronous standby names, write history files that
+    /// force the timeline, promote, and checkpoint (§4 steps 6 and 7).
     Promote {
         fence: FenceToken,
         /// The timeline that Postgres must choose.
         timeline: Timeline,
-        /// In force before the first commit.
+        /// Must be in effect before the first commit.
         names: Names,
     },
-    /// Put these names in force.
+    /// Set `synchronous_standby_names` and make sure that the value is in effect.
     SetNames { names: Names },
     /// Create slots and replication roles for these members.
     Prepare { members: BTreeSet<MemberId> },
@@ -252,7 +253,7 @@ impl ServerAction {
 }
 
 impl ServerActionKind {
-    /// Its name in logs, Events and `/status`.
+    /// The action's name in logs, Events and `/status`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Initialise => "initialise",

@@ -1,8 +1,8 @@
-//! What members tell each other every 200 ms and at every change (§4 step 1).
+//! The message that each member sends to its peers every 200 ms and at every change (§4 step 1).
 //!
-//! One message carries everything: heartbeat, suspicion, seal report, release and confirmation. It always
-//! states the whole present state, so that lost, repeated and reordered messages do no harm. Of one boot, older
-//! messages are dropped by `sent_at`.
+//! One message serves as heartbeat, suspicion, seal report, release and confirmation. It always carries the
+//! sender's whole state, so lost, repeated and reordered messages do no harm. Within one boot, the receiver
+//! uses `sent_at` to drop outdated messages.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Boot, Epoch, Instant, Lsn, MemberId, MemberName, Position, Timeline};
 
-/// How often an agent announces itself when nothing changes.
+/// How often an agent sends its announcement when nothing changes.
 pub const HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// A durable seal with the end of the sealed log (I2). It stays valid when its member dies.
+/// Reports a durable seal and the end of the sealed log. The report stays valid if its member dies (I2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SealReport {
     /// The member acknowledges nothing of an epoch below this one.
     pub sealed_below: Epoch,
-    /// The end of its local log.
+    /// The end of the member's local log.
     pub position: Position,
 }
 
@@ -27,16 +27,15 @@ pub struct SealReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Condition {
-    /// The agent does not know.
     Unknown,
     /// There is no data directory yet.
     Empty,
-    /// Cloning from the leader.
+    /// The agent is running initdb, a clone or a rewind.
     Cloning,
-    /// Not running, with data.
+    /// PostgreSQL has data but is not running.
     Stopped,
-    /// It recovers and does not answer yet. If a timeline is announced, its log is known: it can report and be
-    /// elected.
+    /// PostgreSQL is recovering and accepts no connections yet. If the member also announces a timeline, its
+    /// log is known, so it can report a seal and be elected.
     Starting,
     /// A hot standby.
     Standby,
@@ -46,17 +45,16 @@ pub enum Condition {
     Leading,
 }
 
-/// Confirms the receipt of an announcement, by the clock of its sender.
+/// Confirms the receipt of an announcement by returning its sender's boot and timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Echo {
-    /// The boot of the sender that is echoed.
     pub boot: Boot,
-    /// `sent_at` of the newest announcement received from it.
+    /// The `sent_at` of the newest announcement that was received from that boot.
     pub sent_at: Instant,
 }
 
-/// The state of one member, as far as others need it.
+/// The state of one member, as far as its peers need it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(clippy::struct_excessive_bools, reason = "a statement of state: each is a fact of its own")]
@@ -64,71 +62,70 @@ pub struct Announcement {
     pub member: MemberId,
     pub pod_uid: String,
     pub boot: Boot,
-    /// Its pod's address, for its PostgreSQL and its agent. DNS may be late (K5).
+    /// The pod's address, where PostgreSQL and the agent listen. It is sent because DNS may lag (K5).
     pub address: String,
-    /// When it was sent, by the sender's clock. It orders the announcements of one boot, and comes back in
-    /// echoes.
+    /// The send time by the sender's clock. It orders the announcements of one boot, and peers echo it.
     pub sent_at: Instant,
-    /// The newest epoch of the record that it has seen.
+    /// The epoch of the newest record that the sender has seen.
     pub record_epoch: Epoch,
-    /// The generation of that record; 0 when the sender does not say.
+    /// The generation of that record, or 0 if unknown.
     #[serde(default)]
     pub record_generation: u64,
     pub condition: Condition,
-    /// The epoch that it leads: the record names this boot, and its PostgreSQL is out of recovery.
+    /// The epoch that the sender leads. Set when the record names this boot and PostgreSQL is a primary.
     pub leads: Option<Epoch>,
-    /// The epoch that it is being promoted for. Only older agents send it, and no decision uses it.
+    /// The epoch for which the sender is being promoted. Only older agents send it, and no decision uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
-    /// The recorded leader only: when its promotion last made progress, by the clock of `sent_at`.
+    /// When the promotion last made progress, by the clock of `sent_at`. Only the recorded leader sends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,
-    /// It has not replayed all of its log, so clients would have to wait if it became the leader.
+    /// The sender has not replayed all of its log, so clients would have to wait if it became the leader.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
-    /// Its timeline, when known.
     pub timeline: Option<Timeline>,
-    /// Its promise: it acknowledges nothing of an epoch below this one.
+    /// The sender has promised to acknowledge nothing of an epoch below this one.
     pub sealed_below: Epoch,
-    /// The report of its seal, from when the end of its log is known until it follows again.
+    /// Present from when the end of the sealed log is known until the sender follows a leader again.
     pub report: Option<SealReport>,
-    /// The epoch whose leader it suspects: it would seal itself if enough others did (pre-vote).
+    /// The epoch whose leader the sender suspects. The sender seals itself once enough peers agree
+    /// (pre-vote).
     pub suspects: Option<Epoch>,
-    /// The record names it, but its PostgreSQL is gone, so the others elect without waiting for silence. Only
-    /// said in a life that excludes older ones of this volume, so that its seal counts for its own electorates
-    /// (§2).
+    /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
+    /// for a timeout. It is set only if no older life of this volume can still run, which makes the sender's
+    /// seal count for its own electorates (§2).
     pub released: bool,
-    /// It is being terminated, so it is no successor.
+    /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
-    /// It streams from this member.
     pub streams_from: Option<MemberId>,
-    /// How far it has flushed.
     pub flushed: Option<Lsn>,
-    /// The leader only: its control file shows the record's timeline, so others may rewind to it (§4 step 10).
+    /// The sender leads and its control file shows the recorded timeline, so peers may rewind to it (§4 step
+    /// 10).
     pub rewind_source: bool,
-    /// The leader only: where the WAL begins that it can still send. A standby whose log ends before this can
-    /// never stream from it. None: unknown, or an agent that does not say so.
+    /// The start of the WAL that the leader can still send. A standby whose log ends earlier can never stream
+    /// from this leader. `None` if unknown or if the sender is not the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_begins: Option<Lsn>,
-    /// The newest announcement that it has received from each peer.
+    /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
-    /// An older life of this member may still lead somewhere. Then its seal counts only for electorates in
-    /// which it is a standby, not for those of its own former terms (§2).
+    /// An older life of the sender may still lead somewhere. The sender's seal then counts only for
+    /// electorates in which it is a standby, not for those of its own former terms (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
-    /// For people only: parameters wait for a restart of its PostgreSQL.
+    /// For display only: some parameters take effect only after a restart of PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
-    /// For the operator only: the generation of the settings whose parameters its PostgreSQL has, or has refused.
+    /// For the operator only: the generation of the settings whose parameters PostgreSQL has applied or
+    /// refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// For people only: the newest parameters are refused by its PostgreSQL, in its words.
+    /// For display only: the error with which PostgreSQL refused the newest parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters_refused: Option<String>,
-    /// For people only: the version of its PostgreSQL.
+    /// For display only: the PostgreSQL version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// For the operator only: a digest of the certificates and authorities that are in force in it (K10).
+    /// For the operator only: a digest of the certificates and CAs that the sender currently uses (K10).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<String>,
 }

@@ -1,11 +1,11 @@
-//! Decides what one agent does next, from what it knows and remembers.
+//! Decides what one agent does next, from its view and its memory.
 //!
-//! It has no state machine: the same view gives the same answer until it changes, and a long action shows in
-//! the view as [`Postgres::Busy`]. What happens next depends on whom the record names. Each family of rules has
-//! a file of its own.
+//! There is no state machine: each call evaluates the whole view again, and a long-running action appears in
+//! the view as [`Postgres::Busy`]. The main branch is whether the record names this member as the leader.
+//! Each group of rules has its own file.
 //!
-//! A member acts as the leader only on a record that names this very life of it, and never touches data that
-//! may be the last copy. `matriarch-sim` checks that under thousands of faults.
+//! A member acts as the leader only if the record names its current life, and it never touches data that may
+//! be the last copy. `matriarch-sim` checks both under thousands of faults.
 
 mod asynchronous;
 mod bootstrap;
@@ -43,7 +43,7 @@ use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
 
-/// Decides what to do now. Every view has an answer, most often "nothing", with the reason.
+/// Decides what to do now. Most decisions contain no action, only the reason why nothing is to be done.
 pub fn decide(memory: &mut Memory, view: &View, now: Instant) -> Decision {
     let mut out = Decision::default();
     let newest_known = newest_known(memory, view);
@@ -89,8 +89,8 @@ pub(crate) fn newest_known(memory: &Memory, view: &View) -> Option<Record> {
     }
 }
 
-/// Why this record is not to be trusted: a newer one is known, or the same write with other content. Then
-/// somebody restored an old record or edited this one (§2, K20).
+/// Returns why this record cannot be trusted: this member has seen a newer write, or the same write with
+/// different content. Either means that the Lease was restored from a backup or edited by hand (§2, K20).
 fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> Option<String> {
     let known = newest_known?;
     let rules = &memory.rules;
@@ -107,8 +107,9 @@ fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> 
     record.contradicts(known).then(|| format!("write {generation} of epoch {epoch} has changed since"))
 }
 
-/// Whether a peer has seen a newer write of the record. Usually the next read shows it. If an old record was
-/// restored, no read ever will, and nothing may be decided on it that needs the newest one.
+/// Returns a description if a peer has seen a newer write of the record. Usually the next read shows that
+/// write. If an old record was restored, no read ever will, so decisions that need the newest record must
+/// wait.
 fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<String> {
     if !memory.rules.hold(Rule::HeardGeneration) {
         return None;
@@ -123,8 +124,8 @@ fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<Strin
     ))
 }
 
-/// Decides without a readable record. Unknown does not mean free: nobody becomes the leader, a leader goes on
-/// while members confirm it, and a standby keeps following (§2).
+/// Decides when the record cannot be read or trusted. No member becomes the leader then, a leader continues
+/// while its peers confirm it, and a standby keeps following (§2).
 fn without_record(
     memory: &mut Memory,
     view: &View,
@@ -172,7 +173,7 @@ fn with_record(memory: &mut Memory, view: &View, now: Instant, out: &mut Decisio
     }
 }
 
-/// Remembers what is new in the view: the epoch, seal reports, signs of life, the leader's position.
+/// Updates the memory from the view: the epoch, seal reports, signs of life and the leader's position.
 fn observe(ctx: &mut DecisionContext<'_>) {
     let (view, now, record) = (ctx.view, ctx.now, ctx.record());
     match &view.postgres {
@@ -183,11 +184,11 @@ fn observe(ctx: &mut DecisionContext<'_>) {
     if matches!(view.postgres, Postgres::Primary(_) | Postgres::Standby(_)) {
         (ctx.memory.starting_primary, ctx.memory.start_failed) = (None, false);
     }
-    ctx.memory.looks_since.get_or_insert(now);
-    ctx.memory.turns += 1;
+    ctx.memory.first_decision_at.get_or_insert(now);
+    ctx.memory.decision_count += 1;
     if ctx.memory.epoch_seen.is_none_or(|(epoch, _)| epoch != record.epoch) {
         ctx.memory.epoch_seen = Some((record.epoch, now));
-        ctx.memory.leader_at = Some(now);
+        ctx.memory.leader_alive_at = Some(now);
         ctx.memory.satisfied_since = None;
         ctx.memory.switchover_since = None;
         if ctx.memory.repair.is_some_and(|(epoch, _)| epoch != record.epoch) {

@@ -1,4 +1,4 @@
-//! The answer of `decide`: what to do now, why, and when to decide again at the latest.
+//! The result of `decide`: what to do now, why, and when to decide again at the latest.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +6,19 @@ use crate::action::Action;
 use crate::types::{Epoch, Instant, Lsn, MemberId, Position};
 use crate::wait_reasons::Awaited;
 
-/// Why a member that a human wants to lead by force does not promote.
+/// Why a member refuses a forced promotion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "refusal")]
 pub enum Refusal {
-    /// The recorded leader serves: a planned switchover loses nothing.
+    /// The recorded leader is serving, so a switchover can change the leader without loss.
     LeaderServes,
-    /// It may never lead, it is being terminated, or its data is half-rewound or was never recorded.
+    /// The member is not electable or is terminating, or its data is half-rewound or was never recorded.
     Unfit,
-    /// Another member that is there holds more.
+    /// Another reachable member has a longer log.
     AnotherHoldsMore { member: MemberId, position: Position },
 }
 
-/// Why something is done or not done, with its numbers. Becomes log fields, conditions, Events and `explain`.
+/// Why a member acts or waits. Reasons appear in log fields, conditions, Events and `explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "reason")]
 #[non_exhaustive]
@@ -27,39 +27,36 @@ pub enum Reason {
     RecordUnknown {
         why: String,
     },
-    /// There is no record: nobody may lead anew.
+    /// The record does not exist, so no member may become the leader.
     RecordMissing,
-    /// The record says something that no agent writes.
+    /// The record was edited by hand or restored from a backup, or it belongs to other data.
     RecordTampered {
         why: String,
     },
-    /// I follow the recorded leader.
     Following {
         leader: MemberId,
         epoch: Epoch,
     },
-    /// I lead.
     Leading {
         epoch: Epoch,
     },
-    /// The leader is silent.
     LeaderSilent {
         millis: u64,
     },
-    /// The leader says that its PostgreSQL is gone, or that it switches over.
+    /// The leader's PostgreSQL is down or is stopping for a switchover.
     LeaderReleased,
     /// Too few other members suspect the leader (pre-vote).
     SuspicionNotShared {
-        /// The epoch aimed at.
+        /// The epoch that the election would begin.
         epoch: Epoch,
     },
-    /// Sealed, and the end of the log is not known yet.
+    /// The member is waiting for the end of its local log to be found.
     WaitingForEndOfLog,
     /// The sealed members do not satisfy every electorate yet.
     ElectorateNotSatisfied {
-        /// The epoch aimed at.
+        /// The epoch that the election would begin.
         epoch: Epoch,
-        /// Reports counted.
+        /// The number of seal reports received.
         reports: usize,
     },
     /// Another sealed member is ahead, or equal and preferred.
@@ -67,7 +64,7 @@ pub enum Reason {
         member: MemberId,
         position: Position,
     },
-    /// This member wins.
+    /// This member has enough seals and is trying the compare-and-swap.
     Electing {
         epoch: Epoch,
         position: Position,
@@ -77,7 +74,7 @@ pub enum Reason {
         flushed: usize,
         acks: u32,
     },
-    /// The leader neither hears enough members nor can read the record, so it stops itself (§5).
+    /// The leader has had neither enough confirmations nor a read of the record, so it stops itself (§5).
     AuthorityLost {
         millis: u64,
     },
@@ -85,11 +82,11 @@ pub enum Reason {
     Superseded {
         epoch: Epoch,
     },
-    /// My log holds WAL that the leader's lacks.
+    /// This member's log holds WAL that the leader lacks.
     Diverged {
         mine: Position,
     },
-    /// The leader no longer has the WAL that this standby needs next: it can never stream again.
+    /// The leader no longer has the WAL that this standby needs next, so the standby can never stream again.
     WalRemoved {
         /// Where the log of this standby ends, as far as that is known.
         needs: Lsn,
@@ -100,32 +97,30 @@ pub enum Reason {
     RewindFails {
         times: u32,
     },
-    /// The electorate changes.
     ElectorateChange {
         members: usize,
         acks: u32,
     },
-    /// A planned change of leader is under way.
+    /// A switchover is under way.
     HandingOver,
-    /// This leader raises its epoch, because it was restarted, or because a member is sealed above the present
-    /// one (§4).
+    /// The leader raises its epoch, because it was restarted or a member is sealed above the current epoch
+    /// (§4).
     RaisingEpoch {
         to: Epoch,
     },
-    /// The record has many electorates, because no change of leader or members was completed for long. An
-    /// election has to satisfy all of them.
+    /// Electorates have piled up in the record, because several changes of leader or members did not
+    /// complete. An election has to satisfy all of them.
     ManyElectorates {
         count: usize,
     },
-    /// This member does not stand for election: it may never lead, or it is in no electorate.
+    /// This member does not run for election, because it is not electable or is in no electorate.
     NotElectable,
-    /// The pod ends.
     Terminating,
-    /// Nobody has data yet, so this member runs initdb.
+    /// The cluster has no data yet, so this member runs initdb.
     Initialising,
-    /// Another member was recorded first, so the data directory made here is removed.
+    /// Another member became the first leader, so this member removes the data directory that it initialised.
     NeverRecorded,
-    /// There is no usable data here, so it is copied from the leader.
+    /// This member has no usable data and clones the leader.
     Copying {
         leader: MemberId,
     },
@@ -142,38 +137,38 @@ pub enum Reason {
     Paused,
     /// A human forces this member to lead. It first waits for an election that loses nothing.
     ForceWaits {
-        /// The epoch that was asked for.
+        /// The epoch that the request names.
         epoch: Epoch,
     },
     /// A human forces this member to lead, and it refuses.
     ForceRefused {
-        /// The epoch that was asked for.
+        /// The epoch that the request names.
         epoch: Epoch,
         refusal: Refusal,
     },
-    /// This member wins because a human forced it. Whatever lies beyond its position is lost.
+    /// This member wins because a human forced it. WAL beyond its position is lost.
     Forcing {
         epoch: Epoch,
         position: Position,
-        /// How far the copies that were heard of reach beyond its position.
+        /// How many bytes the longest known copy extends beyond `position`.
         known_bytes: Option<u64>,
     },
     /// PostgreSQL does not answer, so its role is unknown.
     PostgresUnknown {
         why: String,
     },
-    /// A long action uses the data directory.
+    /// A long-running action is using the data directory.
     PostgresBusy {
         with: String,
     },
-    /// Something has to happen first.
     Waiting {
         what: Awaited,
     },
 }
 
 impl Reason {
-    /// Whether both are the same reason, apart from their numbers. Logs repeat a reason only when it changes.
+    /// Whether both are the same reason, ignoring their numbers. The agent logs a reason only when it
+    /// changes.
     pub fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Waiting { what }, Self::Waiting { what: other }) => what == other,
@@ -192,16 +187,16 @@ impl Reason {
 #[serde(rename_all = "camelCase")]
 #[must_use]
 pub struct Decision {
-    /// Carried out in this order.
+    /// The driver executes the actions in this order.
     pub actions: Vec<Action>,
     /// One reason for each branch that was taken.
     pub because: Vec<Reason>,
-    /// When to decide again if nothing happens before.
+    /// When to decide again if no event comes first.
     pub wake_at: Option<Instant>,
     /// For the next announcement: the epoch whose leader this member suspects.
     pub suspects: Option<Epoch>,
-    /// For the next announcement: this leader's PostgreSQL is gone, so the others elect without waiting for
-    /// silence.
+    /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
+    /// for a timeout.
     pub released: bool,
     /// For the next announcement: other members may rewind to this one, once its control file shows the new
     /// timeline (I12).

@@ -1,18 +1,18 @@
 //! Leader election between equal processes by compare-and-swap on one Lease, without a database.
 //!
 //! The elector uses it for any application, and the operator for its replicas. It decides when to read, take,
-//! renew, transfer and release the Lease, and until when this candidate may act. Time is an argument, always
-//! by the candidate's own clock. A candidate takes over when *it* has seen no renewal for the TTL *in the
-//! record*. It acts only until a deadline that counts from *before* the request that is known to have
-//! succeeded. The clocks of two machines are never compared.
+//! renew, transfer and release the Lease, and until when this candidate may act. Time is passed in and always
+//! comes from the candidate's own clock, so the clocks of two machines are never compared. A candidate takes
+//! over when *it* has seen no renewal for the TTL *in the record*. The holder acts only until a deadline that
+//! counts from *before* it sent its last request that is known to have succeeded.
 //!
-//! Two candidates never act at once while their clocks run at rates within [`CLOCK_RATE_PERMILLE`] of the true
-//! one, and every epoch (the fencing token) is above all earlier ones. A missing Lease does not mean that it is
-//! free: the candidate waits as for a silent holder, because whoever held it may still act.
+//! Two candidates never act at once while their clock rates are within [`CLOCK_RATE_PERMILLE`] of the true
+//! rate, and every epoch (the fencing token) is above all earlier ones. A missing Lease is not free, because
+//! its last holder may still act. A candidate waits for it as it would for a silent holder.
 //!
-//! `tests::no_interleaving_lets_two_lead` tries every order of requests, effects and lost answers of two
-//! candidates. `matriarch-elector-sim` adds clocks, pauses and API faults with three and more candidates, and
-//! switches each of its [rules](crate::Rule) off once.
+//! `tests::no_interleaving_lets_two_lead` tries every order of requests, effects and lost responses for two
+//! candidates. `matriarch-elector-sim` adds clocks, pauses and API faults with three or more candidates, and
+//! switches each [rule](crate::Rule) off once.
 
 mod candidate;
 mod record;

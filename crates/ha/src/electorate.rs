@@ -1,8 +1,9 @@
-//! Who must have flushed a commit, and who must therefore have sealed itself before a promotion (§3, I4).
+//! The quorum arithmetic: which standbys must flush a commit, and which must therefore seal themselves before
+//! a promotion (§3, I4).
 //!
-//! Any `w` flushers and any `q = N − w + 1` sealed members of one electorate have a member in common. The
-//! leader of an electorate has flushed everything that was acknowledged in its term.
-//! `any_flushers_meet_any_sealed_members` proves it for all small electorates.
+//! Any `w` members that flushed and any `q = N − w + 1` sealed members of one electorate have a member in
+//! common. The leader of an electorate has flushed everything that was acknowledged in its term. The test
+//! `any_flushers_meet_any_sealed_members` checks all small electorates.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::MemberId;
 
-/// The standbys whose flush counts, how many of them a commit needs, and the leader in whose term it was made.
+/// The standbys whose flush counts for a commit, and how many of them a commit needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Electorate {
-    /// The standbys. Empty: the leader commits alone.
+    /// The standbys. If there are none, the leader commits alone.
     pub members: BTreeSet<MemberId>,
     /// w: how many of them must flush a commit, besides the leader. 0 exactly when `members` is empty.
     pub acks: u32,
-    /// The leader of the term in which it was made.
+    /// The leader of the term in which this electorate was created.
     pub leader: MemberId,
 }
 
@@ -38,7 +39,7 @@ impl Electorate {
         (n > 0 && w > 0).then(|| n.saturating_sub(w) + 1)
     }
 
-    /// Whether these sealed members include its leader, or q of its standbys.
+    /// Whether the sealed members include the electorate's leader or q of its standbys.
     pub fn satisfied_by(&self, sealed: &BTreeSet<MemberId>) -> bool {
         self.satisfied_but_for(0, sealed)
     }
@@ -49,14 +50,14 @@ impl Electorate {
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)
     }
 
-    /// Whether these flushers include w of its standbys, so that a commit is acknowledged.
+    /// Whether `flushed` includes w of the standbys, so that a commit is acknowledged.
     pub fn acknowledged_by(&self, flushed: &BTreeSet<MemberId>) -> bool {
         self.members.intersection(flushed).count() >= self.acks as usize
     }
 }
 
-/// Whether the sealed members satisfy every electorate of a record (I4). Without electorates the record does
-/// not tell who holds the commits, so nobody satisfies it.
+/// Whether the sealed members satisfy every electorate of a record (I4). A record without electorates is
+/// never satisfied, because it does not say which members hold the commits.
 pub fn satisfied(electorates: &[Electorate], sealed: &BTreeSet<MemberId>) -> bool {
     !electorates.is_empty() && electorates.iter().all(|e| e.satisfied_by(sealed))
 }

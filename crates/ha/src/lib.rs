@@ -1,13 +1,14 @@
 //! The high-availability protocol of one PostgreSQL cluster, as a pure function.
 //!
-//! `decide` takes what one agent knows at one instant ([`View`]) and what it remembers (`Memory`). It answers
-//! what to do now, why, and when to decide again. It has no clock, no randomness, no input and no output, so
-//! that the agent, the simulator and the model checker run the same code.
+//! `decide` takes what one agent knows at one instant ([`View`]) and what it remembers ([`Memory`]). It
+//! returns what to do now, why, and when to decide again. It uses no clock, no randomness and no I/O, so the
+//! agent, the simulator and the model checker can run the same code.
 //!
-//! It decides who leads, when a member seals itself, who may promote, and when a leader must stop. What was not
-//! observed is `Unknown`, a value of its own, and is never guessed.
+//! It decides which member leads, when a member seals itself, which member may promote, and when a leader
+//! must stop. State that was not observed is represented as `Unknown` and is never guessed.
 //!
-//! Rule numbers refer to `docs/protocol.md` (I, S, L, A, F) and `docs/protocol-facts.md` (P, K).
+//! Section and rule numbers refer to `docs/protocol.md` (§, I, S, L, A, F) and `docs/protocol-facts.md` (P,
+//! K).
 
 pub mod action;
 pub mod announcement;

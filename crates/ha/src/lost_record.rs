@@ -1,26 +1,26 @@
-//! When a deleted record may be restored without a human (§2).
+//! Decides when a deleted record may be restored without a human (§2).
 //!
-//! **The decision.** It uses what members keep, after each of them saw for itself that the record is gone and
-//! stopped writing it. So nobody can change the lost record any more, and no member can learn of a write that
-//! no answer mentions: the newest answer is the newest record that anybody ever used. A write that nobody knows
-//! of had no effect, because a winner keeps its record before it acts on it, and its epoch is in the seals that
-//! elected it. So the record is restored as it was, with its epoch, and a running primary goes on.
+//! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
+//! stopped writing it. So the lost record can no longer change, and no member can later learn of a write that
+//! the answers do not mention. The newest answer is therefore the newest record that any member ever used. A
+//! write that no member knows of had no effect, because a winner stores its record before it acts on it, and
+//! its epoch is in the seals that elected it. The record is restored unchanged, with its epoch, and a running
+//! primary continues.
 //!
-//! **Who must answer.** Every present member, and everybody whom the newest record names, because a silent one
-//! may have won a newer term. A former member that still has a volume may be silent in one case: nobody whom
-//! the record names has sealed itself for a later term, and the recorded leader's own life answers. Nobody is
-//! elected without such a seal, and only the recorded life raises its epoch without one (I3, I4). In
-//! asynchronous mode elections need no seals, so there everybody must answer. The recorded leader's own life
-//! must always answer, unless a later life knows that it has ended, because it may have written something that
-//! only it knows.
+//! **Which members must answer.** Every current member must, and so must every member that the newest record
+//! names, because a silent member may have won a newer term. A former member that still has a volume may stay
+//! silent only if no member in the record is sealed for a later term and the recorded life of the leader
+//! answers. An election needs such a seal, and only the recorded life can raise the epoch without one (I3,
+//! I4). In asynchronous mode elections need no seals, so former members must answer, too. The recorded life
+//! of the leader must always answer, unless a later life knows that it has ended, because it may be the only
+//! one to know of its last write.
 //!
-//! **Writing it.** The restored record must replace the object that was there when the members were asked, an
-//! empty one without a record. A request that merely created it could take effect later, after the record was
-//! restored, changed and deleted again.
+//! **How to write it.** The restored record must replace the empty Lease that existed when the members were
+//! asked. A plain create request could take effect late, after the record was restored, changed and deleted
+//! again.
 //!
-//! The tests below prove it, and so do the simulator, whose operator uses this code
-//! (`scenarios/record-rebuilt*.txt`, mutations `rebuild-…` and `names-before-keeping`), and the fault
-//! `record-deleted` on a real Kubernetes.
+//! Besides the tests below, the simulator covers this code (`scenarios/record-rebuilt*.txt`, mutations
+//! `rebuild-…` and `names-before-keeping`), and so does the fault `record-deleted` on a real Kubernetes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,30 +34,29 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// How many writes the restored record is ahead of the newest answer when a former member was silent. The
-/// leader may have made one more write that only the silent member has seen. Without this, that member would
-/// take the restored record for an old one when it returns, and say so to the others.
-const PAST_UNANSWERED: u64 = 2;
+/// How far the generation is advanced if a former member was silent. The leader may have made one more write
+/// that only the silent member has seen. Without the advance, that member would consider the restored record
+/// outdated when it returns, and would announce that to its peers.
+const GENERATION_MARGIN: u64 = 2;
 
-/// What a member answers when it is asked about a lost record. It answers only while its own last read says
-/// that the record is gone, and no write of it is under way.
+/// A member's answer to the question of what it knows of a lost record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Kept {
     pub member: MemberId,
-    /// The UID of the PostgresCluster that its volume belongs to.
+    /// The UID of the PostgresCluster that the member's volume belongs to.
     pub cluster_uid: String,
-    /// The newest record that it has seen, in memory or on its volume.
+    /// The newest record that the member has seen, from its memory or its volume.
     pub record: Option<Record>,
     pub boot: Boot,
-    /// An older life of it that led may still run somewhere, so this one cannot answer for it (§2).
+    /// An older life of the member that led may still run, so this life cannot answer on its behalf (§2).
     pub older_life: bool,
-    /// The epoch that it has sealed itself below. None: an agent of an earlier version.
+    /// The member's seal. `None` if an older agent answered.
     #[serde(default)]
     pub sealed_below: Option<Epoch>,
 }
 
-/// This member's answer. None while the record is there, was there at the last read, or is being written.
+/// This member's answer. `None` unless its last read found the record missing and no swap is under way.
 pub fn kept(memory: &Memory, view: &View) -> Option<Kept> {
     let closed = view.record == RecordView::Missing && !view.swapping;
     closed.then(|| Kept {
@@ -76,20 +75,20 @@ pub enum NotRebuilt {
     /// Members have not answered, and each may know a newer record.
     #[error("{} did not say what it keeps", list(.members))]
     Silent { members: BTreeSet<MemberName> },
-    /// The record names volumes that are gone, and with them what they knew.
+    /// The record names volumes that are gone, and may have held a newer record.
     #[error("the volume of {} is not the one that the record rests on", list(.members))]
     Replaced { members: BTreeSet<MemberName> },
     /// A member's volume belongs to another cluster.
     #[error("the volume of {member} belongs to another cluster")]
     Foreign { member: MemberName },
-    /// The recorded leader's life did not answer, and no later one can know that it has ended. It may lead on,
-    /// and have written what only it knows.
+    /// The recorded life of the leader did not answer, and the life that did cannot rule out that it still
+    /// runs. It may still lead and be the only one to know of its last write.
     #[error("an older life of {member} may still lead, and was not heard")]
     OlderLife { member: MemberName },
     /// Two members keep different contents of one write, so one was edited.
     #[error("members keep different contents of write {generation} of epoch {epoch}")]
     Contradiction { generation: u64, epoch: Epoch },
-    /// Nobody keeps a record with counted writes of a cluster that has had data.
+    /// No member has a record with a generation number from after the cluster was initialised.
     #[error("no member keeps the record of a cluster that has had data")]
     NothingKept,
 }
@@ -98,33 +97,34 @@ fn list(members: &BTreeSet<MemberName>) -> String {
     members.iter().map(|member| member.0.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// The record to restore: the newest that anybody keeps, without the UID of the lost Lease.
+/// Returns the record to restore: the newest one in the answers, without the UID of the lost Lease.
 ///
-/// `members` are the present members that have a volume. All of them must answer, because a write of the leader
-/// that was not answered may be known to any of them, and a human may have forced any of them to lead. `former`
-/// are all others that have a volume; the module says when they may be silent. `answers` came after the record
-/// was last seen to be gone.
+/// `members` are the current members that have a volume. All of them must answer, because any of them may
+/// know of a write whose response the leader never got, and a human may have forced any of them to lead.
+/// `former` are all other members that have a volume. The module comment says when they may be silent.
+/// `answers` must have been collected after the record was last seen to be missing.
 ///
 /// # Errors
 ///
-/// When the answers do not suffice. The record then stays lost, which is safe: the primary serves, nobody is elected.
+/// If the answers do not suffice. The record then stays lost, which is safe: the primary keeps serving, and
+/// no election can happen.
 pub fn rebuilt(
     members: &BTreeSet<MemberName>,
     former: &BTreeSet<MemberName>,
     answers: &BTreeMap<MemberName, Kept>,
 ) -> Result<Record, NotRebuilt> {
     let newest = newest(answers);
-    let rests_on = newest.as_ref().map(members_of).unwrap_or_default();
-    let is_last = newest.as_ref().is_ok_and(|newest| is_last_term(newest, &rests_on, answers));
+    let named = newest.as_ref().map(members_of).unwrap_or_default();
+    let is_last = newest.as_ref().is_ok_and(|newest| is_last_term(newest, &named, answers));
     let others = former.iter().filter(|_| !is_last);
-    let asked = members.iter().chain(others).chain(rests_on.iter().map(|member| &member.name));
+    let asked = members.iter().chain(others).chain(named.iter().map(|member| &member.name));
     let silent: BTreeSet<_> = asked.filter(|name| !answers.contains_key(name)).cloned().collect();
     if !silent.is_empty() {
         return Err(NotRebuilt::Silent { members: silent });
     }
     let newest = newest?;
     let answered: BTreeSet<_> = answers.values().map(|kept| &kept.member).collect();
-    let replaced = rests_on.iter().filter(|member| !answered.contains(member));
+    let replaced = named.iter().filter(|member| !answered.contains(member));
     let replaced: BTreeSet<_> = replaced.map(|member| member.name.clone()).collect();
     if !replaced.is_empty() {
         return Err(NotRebuilt::Replaced { members: replaced });
@@ -140,14 +140,14 @@ pub fn rebuilt(
         return Err(NotRebuilt::OlderLife { member: leader.name.clone() });
     }
     let unheard = former.iter().any(|name| !answers.contains_key(name));
-    let generation = newest.generation + if unheard { PAST_UNANSWERED } else { 0 };
+    let generation = newest.generation + if unheard { GENERATION_MARGIN } else { 0 };
     Ok(Record { lease_uid: None, generation, ..newest })
 }
 
 fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     let kept = || answers.values().filter_map(|kept| kept.record.as_ref());
     let newest = kept().max_by_key(|record| (record.epoch, record.generation, record.written));
-    // Writes that are not counted cannot be told apart.
+    // Records without a generation cannot be ordered within an epoch.
     let newest = newest.filter(|record| record.generation > 0 && record.phase == Phase::Running);
     let newest = newest.ok_or(NotRebuilt::NothingKept)?;
     if kept().any(|record| !newest.supersedes(record)) {
@@ -156,21 +156,15 @@ fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     Ok(newest.clone())
 }
 
-/// Whether nobody can have begun a later term. An election needs durable seals of members that this record
-/// names. A leader raises its own epoch without any, but the recorded life knows whether it did.
-fn is_last_term(
-    record: &Record,
-    rests_on: &BTreeSet<MemberId>,
-    answers: &BTreeMap<MemberName, Kept>,
-) -> bool {
+/// Whether no later term can have begun. An election needs durable seals of members that this record names. A
+/// leader raises its own epoch without seals, but its recorded life knows whether it did.
+fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<MemberName, Kept>) -> bool {
     let unsealed = |member: &MemberId| {
         let kept = answers.get(&member.name).filter(|kept| kept.member == *member);
         kept.and_then(|kept| kept.sealed_below).is_some_and(|below| below <= record.epoch)
     };
     let leads = |leader: &LeaderId| answers.get(&leader.name).is_some_and(|kept| kept.boot == leader.boot);
-    record.lease_millis.is_none()
-        && record.leader.as_ref().is_some_and(leads)
-        && rests_on.iter().all(unsealed)
+    record.lease_millis.is_none() && record.leader.as_ref().is_some_and(leads) && named.iter().all(unsealed)
 }
 
 /// Every member that the record names as leader or in an electorate.
@@ -309,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_edited_or_is_foreign_or_never_ran_is_for_a_human() {
+    fn an_edited_foreign_or_uninitialised_record_is_not_restored() {
         let edited = Record { timeline: crate::types::Timeline(5), ..record(3, 9) };
         let contradiction = NotRebuilt::Contradiction { generation: 9, epoch: Epoch(3) };
         let both = answers([Some(record(3, 9)), Some(edited), None]);

@@ -1,6 +1,5 @@
-//! What one agent remembers between decisions: when it first observed something, seal reports that outlive
-//! their members, and proofs of won swaps. An agent that loses it, because it restarts, is slower but still
-//! safe.
+//! What one agent remembers between decisions: when it first observed something, its peers' seal reports, and
+//! fence tokens. An agent that loses this memory in a restart is slower but still safe.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +14,9 @@ use crate::view::Names;
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     pub(crate) rules: Rules,
-    /// Proof of the newest won swap, until it is consumed.
+    /// The token of the newest won swap, until it is consumed.
     pub(crate) won: Option<FenceToken>,
-    /// The newest record that was seen, for the time in which the API server does not answer.
+    /// The newest record that was seen. It is used while the API server does not answer.
     pub(crate) record: Option<Record>,
     /// The current epoch and when this agent first saw it.
     pub(crate) epoch_seen: Option<(Epoch, Instant)>,
@@ -29,42 +28,41 @@ pub struct Memory {
     pub(crate) start_failed: bool,
     /// The newest epoch in which this agent saw its PostgreSQL lead.
     pub(crate) led: Option<Epoch>,
-    /// When this agent made its first decision.
-    pub(crate) looks_since: Option<Instant>,
-    /// Whether PostgreSQL was out of recovery when it last answered. None: it has never answered this agent.
-    /// One that does not answer may still serve.
+    pub(crate) first_decision_at: Option<Instant>,
+    /// Whether PostgreSQL was a primary when it last answered, or `None` if it has never answered this agent.
+    /// An unresponsive primary may still serve clients.
     pub(crate) was_primary: Option<bool>,
-    /// The number of decisions so far, and of the last one as a leader.
-    pub(crate) turns: u64,
-    pub(crate) led_turn: u64,
+    pub(crate) decision_count: u64,
+    /// The `decision_count` of the last decision as a leader in asynchronous mode.
+    pub(crate) last_leading_decision: u64,
     /// Since when all announcements of this member say that it leads.
-    pub(crate) says_since: Option<Instant>,
-    /// Asynchronous mode: when this member last said that it leads and everybody heard it.
+    pub(crate) announces_lead_since: Option<Instant>,
+    /// Asynchronous mode: the send time of this leader's last announcement that all peers confirmed.
     pub(crate) granted_at: Option<Instant>,
     /// When a leader of the record's epoch, or of a later one, was last heard.
     pub(crate) heard_leading: Option<Instant>,
     /// When the leader of the current epoch gave its last sign of life.
-    pub(crate) leader_at: Option<Instant>,
+    pub(crate) leader_alive_at: Option<Instant>,
     /// The flush position that the leader announced last, for the lag in asynchronous mode.
     pub(crate) leader_flushed: Option<(Epoch, Lsn)>,
-    /// Seal reports. They stay valid when their member dies.
+    /// The peers' seal reports. A report stays valid if its member dies.
     pub(crate) reports: BTreeMap<MemberId, Reported>,
-    /// Since when an election of this epoch could be won by this member.
+    /// Since when this member has had enough seals to win against this epoch.
     pub(crate) satisfied_since: Option<(Epoch, Instant)>,
     /// Since when this member is sealed for an epoch above the record's.
     pub(crate) sealed_since: Option<(Epoch, Instant)>,
-    /// Since when this recorded leader is not running.
+    /// Since when this member has been the recorded leader without running as a primary.
     pub(crate) down_since: Option<Instant>,
     /// The newest instant at which this leader's authority was confirmed (§5).
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which `pgwrite` was seen to point here.
     pub(crate) published: Option<Epoch>,
-    /// The names in force, and a position from a later view than the first one with these names.
+    /// The `synchronous_standby_names` in effect, and a flush position that was read after they took effect.
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
     /// The gate was seen open since this start as a primary.
     pub(crate) gate_opened: bool,
     /// The streams of this leader's standbys.
-    pub(crate) standbys: BTreeMap<Incarnation, Track>,
+    pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
     /// When a switchover was first seen or wanted.
     pub(crate) switchover_since: Option<Instant>,
     /// When the leader of this epoch first reported the end of its log.
@@ -75,55 +73,54 @@ pub struct Memory {
     pub(crate) terminating_since: Option<Instant>,
     /// When an uninitialised record was first seen.
     pub(crate) uninitialised_since: Option<Instant>,
-    /// The repair that this directory needs once PostgreSQL has stopped. It depends on the log of this epoch's
-    /// leader.
+    /// The repair that this directory needs once PostgreSQL has stopped. It is valid only in the given epoch,
+    /// because it depends on the leader's log.
     pub(crate) repair: Option<(Epoch, Repair)>,
     /// Since when this standby has replayed WAL that its leader's log lacks.
-    pub(crate) parted_since: Option<Instant>,
+    pub(crate) diverged_since: Option<Instant>,
     /// Since when this copy, although intact, is known to be unable to follow its leader.
-    pub(crate) useless_since: Option<Instant>,
-    /// The number of repairs after which this directory could still not follow.
-    pub(crate) attempts: u32,
-    /// When actions that must not be repeated at once were last ordered.
+    pub(crate) cannot_follow_since: Option<Instant>,
+    /// The number of repairs after which this directory still could not follow.
+    pub(crate) repair_attempts: u32,
+    /// When each rate-limited kind of action was last ordered.
     pub(crate) ordered: BTreeMap<ServerActionKind, Instant>,
     /// Asynchronous mode: the version of the record that this agent wrote last, and when it first sent that
-    /// write. None: it has written none, so it does not know how old the lease is.
+    /// write. `None` if the agent has written nothing and so does not know how old the lease is.
     pub(crate) lease_from: Option<(Version, Instant)>,
     /// Since when a human forces this member to lead in this epoch.
     pub(crate) forced_since: Option<(Epoch, Instant)>,
     /// The epoch in which a serving leader was heard, so that a forced promotion stays refused.
     pub(crate) force_refused: Option<Epoch>,
-    /// The version that the last swap was to replace, and when such a swap was first ordered: an earlier try
-    /// may have taken effect.
+    /// The version that the last swap was to replace, and the time of the first attempt on that version. The
+    /// first attempt counts, because it may have taken effect without a response.
     pub(crate) swapped: Option<(Version, Instant)>,
 }
 
 /// How a directory becomes a copy of the leader's again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repair {
-    /// `pg_rewind` to the position where its log left the leader's.
+    /// Run `pg_rewind` back to where the log forked from the leader's.
     Rewind,
-    /// A new clone.
     Reclone {
         /// The directory may hold WAL that the leader lacks.
         diverged: bool,
     },
 }
 
-/// A seal report, with the life that gave it.
+/// A seal report, with facts about the life that sent it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reported {
     pub(crate) report: SealReport,
     pub(crate) boot: Boot,
-    /// The epoch that it led and released: its PostgreSQL is gone, and no older life of it can lead.
+    /// The epoch that the sender led and released: its PostgreSQL is down, and no older life of it can lead.
     pub(crate) released: Option<Epoch>,
-    /// An older life of it may still lead, so its seal does not count for its own terms.
+    /// An older life of the sender may still lead, so the seal does not count for the sender's own terms.
     pub(crate) older_life: bool,
 }
 
 impl Reported {
-    /// Whether it counts for the electorates of the recorded leader's term: it comes from the recorded life, or
-    /// from a later one that knows that the older ones have ended (§2).
+    /// Whether the report counts for the electorates of the recorded leader's term. It must come from the
+    /// recorded life, or from a later life that knows that the older ones have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -132,13 +129,13 @@ impl Reported {
 
 /// The health of a standby's stream, as its leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Track {
-    /// Since when it has streamed without a break.
+pub(crate) struct StreamHealth {
+    /// Since when the standby has streamed without a break.
     pub(crate) streaming_since: Option<Instant>,
-    /// The leader's position at `well_at`, which the standby has to flush next.
+    /// The leader's position at `healthy_at`. The standby must flush up to here to count as healthy again.
     pub(crate) mark: Lsn,
-    /// When it last streamed and had flushed the mark.
-    pub(crate) well_at: Instant,
+    /// When the standby was last seen streaming and had flushed up to `mark`.
+    pub(crate) healthy_at: Instant,
 }
 
 impl Memory {
@@ -148,9 +145,9 @@ impl Memory {
         Self { rules, ..Self::default() }
     }
 
-    /// The memory of an agent that starts beside a running PostgreSQL, with the lease time that the earlier
-    /// agent kept ([`Self::lease_from`]). Without it, a leader in asynchronous mode would have no authority
-    /// until it has renewed its lease, and no time for that.
+    /// Restores the lease time that the previous agent saved ([`Self::lease_from`]), for an agent that starts
+    /// beside a running PostgreSQL. Without it, a leader in asynchronous mode would have no authority and
+    /// would stop before it could renew its lease.
     #[must_use]
     pub fn resumed(self, lease_from: Option<Instant>) -> Self {
         Self { lease_from: lease_from.map(|at| (Version(String::new()), at)), ..self }
@@ -159,7 +156,7 @@ impl Memory {
     /// The driver calls this when a swap of this process is confirmed ([`crate::Swap::won`]), before the next
     /// `decide`. A newer token replaces an older one.
     pub fn won(&mut self, token: FenceToken) {
-        // The driver returns a token when its action could not begin. That says nothing new about the lease.
+        // The driver hands a token back if its action could not begin. That must not extend the lease.
         if self.rules.hold(Rule::DeadlineBeforeRequest)
             && self.lease_from.as_ref().is_none_or(|(known, _)| known != token.version())
             && let Some((_, at)) = self.swapped.take()
@@ -171,21 +168,22 @@ impl Memory {
         }
     }
 
-    /// When this member's lease began. The driver keeps it where it outlives this process, but not the
-    /// PostgreSQL that leads by it.
+    /// When this member's lease began. The driver stores the value so that it outlives the agent process, but
+    /// not the PostgreSQL that holds the lease.
     pub fn lease_from(&self) -> Option<Instant> {
         self.lease_from.as_ref().map(|(_, at)| *at)
     }
 
-    /// The driver calls this with the content of a confirmed swap, together with [`Self::won`]. So this member
-    /// knows what it has written even if the record is deleted before the next decision.
+    /// The driver calls this with the content of a confirmed swap, together with [`Self::won`]. The member
+    /// then knows what it wrote even if the record is deleted before the next decision.
     pub fn wrote(&mut self, record: &Record) {
         if self.record.as_ref().is_none_or(|known| known.is_older_than(record)) {
             self.record = Some(record.clone());
         }
     }
 
-    /// Whether such an action may be ordered now, at most once per `pause`. If so, remembers it.
+    /// Allows one action of this kind per `pause`. Returns whether one may be ordered now, and if so counts
+    /// it.
     pub(crate) fn paced(&mut self, kind: ServerActionKind, now: Instant, pause: std::time::Duration) -> bool {
         let due = self.ordered.get(&kind).is_none_or(|last| now.since(*last) >= pause);
         if due {

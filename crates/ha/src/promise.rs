@@ -1,4 +1,4 @@
-//! The promise of a member, on disk beside its data directory (§2, I3).
+//! The promise: the durable protocol state of a member, in a file beside its data directory (§2, I3).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::types::{Boot, Epoch, Incarnation, MemberId, Timeline};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Bootstrap {
-    /// There is none yet, or only an unfinished clone.
+    /// There is no data directory yet, or only an unfinished clone.
     Empty,
-    /// Made by initdb, and not recorded yet. It has never served anybody.
+    /// Created by initdb and not in the record yet. It has never served a client.
     Unrecorded,
     /// Part of the recorded cluster. It is never wiped without proof of other copies.
     Member,
@@ -21,7 +21,7 @@ pub enum Bootstrap {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Promise {
-    /// Made with the data directory.
+    /// Chosen when the data directory is created.
     pub incarnation: Incarnation,
     /// This member never again acknowledges WAL of an epoch below this one. Only grows.
     pub sealed_below: Epoch,
@@ -33,24 +33,24 @@ pub struct Promise {
     /// PostgreSQL's system identifier, once there is a data directory.
     pub system_identifier: Option<u64>,
     pub bootstrap: Bootstrap,
-    /// Timelines whose history files were planted for a promotion that has not completed (P11).
+    /// Timelines whose history files the agent wrote to steer a promotion that has not completed (P11).
     #[serde(default)]
     pub planted: Vec<Timeline>,
     /// A rewind began and did not end, so the directory must never be started (§4 step 10).
     #[serde(default)]
     pub rewinding: bool,
-    /// The directory was rewound to the leader of this timeline and has not been consistent since. It may need
-    /// WAL that this leader had not flushed, and hold WAL that a later leader lacks. None once PostgreSQL has
-    /// answered.
+    /// The directory was rewound to the leader of this timeline and has not been consistent since. It may
+    /// need WAL that this leader had not flushed, and hold WAL that a later leader lacks. None once
+    /// PostgreSQL has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
-    /// The last record that was seen. A winner keeps its own before it promotes.
+    /// The last record that was seen. A winner stores its own record here before it promotes.
     #[serde(default)]
     pub last_record: Option<Record>,
-    /// The life in which a member with this volume last won a term, written before it leaves recovery. It says
-    /// `stopped` once that life has stopped its PostgreSQL cleanly and sealed itself. A later life that cannot
-    /// exclude it does not count for the electorates of its terms (§2). None: never led, or an agent that does
-    /// not write it.
+    /// The life that last won a term with this volume, written before PostgreSQL leaves recovery. `stopped`
+    /// is set once that life has stopped PostgreSQL cleanly and sealed itself. If a later life cannot rule
+    /// out that this one still runs, its seal does not count for the electorates of this member's terms (§2).
+    /// `None` if the member never led, or if an older agent wrote the promise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -73,12 +73,12 @@ impl Promise {
         }
     }
 
-    /// Keeps a record that supersedes the one kept.
+    /// Stores `record` if it supersedes the stored one.
     ///
-    /// If it names this life, this life has won, though it may learn of that too late to lead. Whoever is
-    /// elected holds everything that older lives had acknowledged, and those can acknowledge nothing more, so
-    /// `led` becomes this life (§2). Otherwise the new term's electorate could depend on a member that doubts
-    /// itself.
+    /// If the record names this life, this life has won, even if it learns so too late to lead. A winner
+    /// holds everything that older lives acknowledged, and those can acknowledge nothing more, so `led`
+    /// becomes this life (§2). Otherwise the new term's electorate could need a seal of this member that does
+    /// not count.
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_won_remembers_it_and_older_lives_are_doubted_no_more() {
+    fn storing_a_won_record_makes_this_life_the_last_that_led() {
         let me = MemberId { name: MemberName("pg-1".to_owned()), incarnation: Incarnation(1) };
         let mut record = Record::uninitialised("cluster");
         record.epoch = Epoch(15);

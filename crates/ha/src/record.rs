@@ -1,8 +1,9 @@
-//! The record: who leads in which epoch, and who must flush commits. It is JSON in an annotation of the
-//! cluster's Lease (§2, K20).
+//! The record, which says which member leads in which epoch and which standbys must flush commits. It is
+//! stored as JSON in an annotation of the cluster's Lease (§2, K20).
 //!
-//! It changes only by compare-and-swap on the Lease's `resourceVersion` of the snapshot that a decision was
-//! made on. Agents never create it. A missing record means *unknown*, never *free*.
+//! The record changes only by compare-and-swap on the `resourceVersion` of the snapshot that a decision was
+//! made on. Agents never create it. A missing record means that the leader is *unknown*, not that there is
+//! none.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,9 +17,9 @@ pub const HISTORY_KEPT: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Phase {
-    /// The operator made the record, and nobody has run initdb yet.
+    /// The operator has created the record, and there has been no leader yet.
     Uninitialised,
-    /// The cluster has had a leader. It stays so for ever.
+    /// The cluster has had a leader. This phase is final.
     Running,
 }
 
@@ -30,10 +31,10 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The node. A new boot may lead on only where the volume's lock excludes the old one.
+    /// The Kubernetes node. The volume's lock excludes an older life only on the same node.
     pub node: String,
-    /// This life has stopped its PostgreSQL cleanly, sealed itself, and leads no more, so a later life may lead
-    /// wherever it holds the volume's lock. A leader that ends without a successor writes this last.
+    /// This life has stopped PostgreSQL cleanly and sealed itself, so a later life that holds the volume's
+    /// lock may lead on any node. This is the last write of a leader that terminates without a successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
 }
@@ -49,7 +50,7 @@ impl LeaderId {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// The successor, whom the others let go first. None: whoever holds everything.
+    /// The successor, which the other candidates let go first. `None` means any member with the complete log.
     pub to: Option<MemberName>,
 }
 
@@ -58,10 +59,11 @@ pub struct Handover {
 pub struct HistoryEntry {
     pub epoch: Epoch,
     pub timeline: Timeline,
-    /// Where its timeline left its parent. None for the first term, and for one that continued a timeline.
+    /// Where the timeline forked from `parent`. `None` for the first term and for a term that kept the
+    /// timeline.
     pub fork_lsn: Option<Lsn>,
-    /// The timeline that it left there. That is not always the timeline of the term before, whose promotion may
-    /// have failed.
+    /// The timeline that this one forked from. That is not always the timeline of the previous term, whose
+    /// promotion may have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Timeline>,
 }
@@ -72,13 +74,13 @@ pub struct HistoryEntry {
 pub struct DataLoss {
     pub epoch: Epoch,
     pub member: MemberId,
-    /// The end of its log. Commits that were acknowledged beyond it are in no later leader's log.
+    /// The end of the forced member's log. Commits that were acknowledged beyond it are lost.
     pub kept: Position,
-    /// The leader before, whose copy counts as diverged.
+    /// The previous leader, whose copy counts as diverged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<MemberName>,
-    /// How far the copies that were heard of reached beyond `kept`, in bytes: at least so much is lost. None:
-    /// no other copy was heard of in that term.
+    /// How many bytes the longest known copy extended beyond `kept`, a lower bound of the loss. `None` if no
+    /// other copy's position was known in that term.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_bytes: Option<u64>,
 }
@@ -87,31 +89,31 @@ pub struct DataLoss {
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     pub phase: Phase,
-    /// The UID of the PostgresCluster that it was made for.
+    /// The UID of the PostgresCluster.
     pub cluster_uid: String,
-    /// The Lease's own UID, written by the first compare-and-swap, so that a re-created Lease is noticed (K20).
+    /// The Lease's own UID, written by the first compare-and-swap, so that a re-created Lease is noticed
+    /// (K20).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_uid: Option<String>,
     /// PostgreSQL's system identifier, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_identifier: Option<u64>,
-    /// Counts the writes of this record. Whoever has seen a higher number knows that an old record was
-    /// restored. 0: written by an agent that does not count.
+    /// Counts the writes of this record, so that a member that has seen a higher number detects a restored
+    /// old record. 0 if an older agent, which does not count, wrote the record.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
     /// The current term; 0 before the first.
     pub epoch: Epoch,
-    /// The leader of the term.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderId>,
-    /// The leader's timeline: above every timeline ever recorded when it was won by a promotion.
+    /// The leader's timeline. A promotion chooses one above every timeline ever recorded.
     pub timeline: Timeline,
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// An election must satisfy all of them. A commit needs only the one that is in force on the leader (§6).
+    /// Oldest first. An election must satisfy all of them, a commit only the one in effect on the leader
+    /// (§6).
     pub electorates: Vec<Electorate>,
-    /// A planned change of leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
     /// The next transaction id when this term's gate first opened (§4 step 8). None until the term is
@@ -121,7 +123,7 @@ pub struct Record {
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].
     #[serde(default)]
     pub history: Vec<HistoryEntry>,
-    /// How many terms there ever were.
+    /// The total number of terms, including those dropped from `history`.
     #[serde(default)]
     pub history_count: u64,
     /// The length of the lease in milliseconds, counted from each renewal. None in quorum mode.
@@ -165,12 +167,12 @@ impl Record {
         }
     }
 
-    /// Whether this one was written before the other, by epoch and then by generation.
+    /// Compares by epoch, then by generation.
     pub fn is_older_than(&self, other: &Self) -> bool {
         is_older((self.epoch, self.generation), (other.epoch, other.generation))
     }
 
-    /// Whether this one may replace `kept` as the newest record that a member has seen.
+    /// Whether this record may replace `kept` as the newest record that a member has seen.
     pub fn supersedes(&self, kept: &Self) -> bool {
         !self.is_older_than(kept) && !self.contradicts(kept)
     }
@@ -181,8 +183,8 @@ impl Record {
         Self { written: None, ..self.clone() }
     }
 
-    /// Whether both claim to be the same write but differ, so that one was edited by hand. The Lease's UID may
-    /// differ, because a writer may not have known it, and so may a renewal.
+    /// Whether both records claim to be the same write but differ, which means that one was edited by hand.
+    /// `written` is ignored, and so is the Lease's UID, which a writer may not have known.
     pub fn contradicts(&self, other: &Self) -> bool {
         let same_write =
             self.generation > 0 && (self.epoch, self.generation) == (other.epoch, other.generation);
@@ -195,7 +197,7 @@ impl Record {
         self.lease_millis.is_some()
     }
 
-    /// The newest electorate, which the leader puts in force.
+    /// The newest electorate, from which the leader sets `synchronous_standby_names`.
     pub fn current_electorate(&self) -> Option<&Electorate> {
         self.electorates.last()
     }
@@ -216,8 +218,9 @@ impl Record {
         self.electorates.push(electorate);
     }
 
-    /// Adds the present term to the history, and forgets all but the last [`HISTORY_KEPT`] terms. `parent` is
-    /// the timeline that it left. None for the first term, and for one that continues a timeline.
+    /// Adds the current term to the history, and drops all but the last [`HISTORY_KEPT`] terms. `parent` is
+    /// the timeline that the term forked from, or `None` for the first term and for a term that keeps the
+    /// timeline.
     pub fn remember_term(&mut self, parent: Option<Timeline>) {
         self.history.push(HistoryEntry {
             epoch: self.epoch,
@@ -231,7 +234,7 @@ impl Record {
     }
 }
 
-/// Whether the first (epoch, generation) was written before the second. A generation of 0 says nothing.
+/// Whether the first (epoch, generation) was written before the second. Generation 0 means unknown.
 pub(crate) fn is_older(one: (Epoch, u64), other: (Epoch, u64)) -> bool {
     one.0 < other.0 || (one.0 == other.0 && one.1 > 0 && one.1 < other.1)
 }

@@ -1,8 +1,8 @@
 //! The rules of the protocol by name, so that a simulator can switch one off and show what it prevents.
 //!
 //! That needs the cargo feature `switchable-rules`, which simulators and model checkers enable. Without it,
-//! [`Rules`] is empty, every rule holds, and the compiler removes the code that breaks one. Building the images
-//! fails if a program contains [`MARK`]. `matriarch-sim --mutations` proves that each rule matters.
+//! [`Rules`] is empty, every rule holds, and the compiler removes the code that breaks one. Building the
+//! images fails if a program contains [`MARK`]. `matriarch-sim --mutations` proves that each rule matters.
 
 /// A text that every program with switchable rules contains. The build searches released programs for it.
 pub const MARK: &str = "matriarch: the rules of the protocol can be switched off in this program";
@@ -18,11 +18,11 @@ pub enum Rule {
     AllElectorates,
     /// An election has q = N − w + 1 seals of an electorate, not one less (§3).
     EnoughSeals,
-    /// The candidate is at the maximum position of those that it counts (I5).
+    /// A candidate counts only members whose position is not above its own (I5).
     MaximumPosition,
-    /// Only seals for the epoch aimed at count (§4 step 4).
+    /// Only seals above the record's epoch count (§4 step 4).
     FreshSeals,
-    /// Nobody seals before enough others suspect the leader too (pre-vote, §4 step 2).
+    /// A member seals itself only when enough peers suspect the leader, too (pre-vote, §4 step 2).
     PreVote,
     /// The gate opens only after w members flushed the first record (I13).
     GateAfterQuorum,
@@ -30,11 +30,11 @@ pub enum Rule {
     GateAfterFenceXid,
     /// Older electorates stay until the epoch is committed (I8).
     KeepElectorates,
-    /// Electorate changes are joint and narrowed last (I9).
+    /// A new electorate is added beside the old ones, which are removed last (I9).
     JointChange,
     /// A new timeline is above every timeline ever recorded (I11).
     UniqueTimelines,
-    /// Nobody rewinds before the new epoch is committed (I12).
+    /// No member rewinds before the new epoch is committed (I12).
     RewindAfterCommit,
     /// A leader that is cut off stops itself (§5, I15).
     Fencing,
@@ -42,13 +42,15 @@ pub enum Rule {
     FenceUnheard,
     /// Only members that are not sealed above its epoch confirm a leader (I14).
     UnsealedConfirm,
-    /// A recorded leader without a fresh authority starts as a standby (§4 "every start as primary").
+    /// A recorded leader without a fence token starts as a standby (§4 "every start as primary").
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A new boot leads on only with the volume's lock on the same node (§2).
+    /// A new life resumes leading without an election only if it holds the volume's lock on the same node
+    /// (§2).
     LeadOnNeedsLock,
-    /// The seal of a former leader stands for its former terms only when no older life of it can still lead (§2).
+    /// The seal of a former leader counts for its former terms only if no older life of it can still lead
+    /// (§2).
     DoubtOlderLives,
     /// The epoch is committed only when w members have flushed its own first record (I8).
     CommitOwnEpoch,
@@ -56,15 +58,16 @@ pub enum Rule {
     DeadlineBeforeRequest,
     /// A record of an older epoch than one seen before is rejected (§2).
     NewestRecord,
-    /// Names follow only a record that this agent has read, never one kept from earlier (I9).
+    /// `synchronous_standby_names` is set only from a record that this agent has read, not a stored one (I9).
     NamesOfReadRecord,
-    /// No second change of the electorate before the names of the first are in force (I9).
+    /// A change of the electorate waits until the names of the previous change are in effect (I9).
     OneChangeAtATime,
-    /// A record that says that the cluster never had data is not believed beside a member's data (K15).
+    /// A member that has data rejects a record that says that the cluster never had any (K15).
     InitialiseOnlyUninitialised,
-    /// A proof of a win is void once this member has sealed itself against that epoch (§2, I2).
+    /// A fence token is void once its member has sealed itself against that epoch (§2, I2).
     SealBindsToken,
-    /// A winner that sees its win before the answer arrives waits for the answer and does not seal itself (§4 step 5).
+    /// A winner that sees its win before the answer arrives waits for the answer and does not seal itself (§4
+    /// step 5).
     WaitForProof,
     /// A term has one start as primary: a later swap in a term that was led already starts nothing (§4).
     StartOnce,
@@ -72,47 +75,49 @@ pub enum Rule {
     LeaseAtWin,
     /// An agent gains authority only by writing the lease, never by reading it (§5).
     OwnLease,
-    /// Whoever has confirmed the holder of a lease elects nobody for a while (§5).
+    /// A member that has confirmed the holder of a lease starts no election for a while (§5).
     KeepGrant,
-    /// In asynchronous mode nobody leads without knowing how much it lacks (§1.2).
+    /// In asynchronous mode a candidate must know how much WAL it lacks (§1.2).
     LagIsKnown,
-    /// In asynchronous mode a planned successor holds everything (§4 "planned switchover").
+    /// In asynchronous mode the successor in a switchover must have the complete log (§4 "planned
+    /// switchover").
     PlannedHoldsAll,
     /// A record of the same epoch and an older generation than one seen before is rejected (§2).
     NewestGeneration,
-    /// A record that is older than what a peer says it has seen is not swapped on (§2).
+    /// A member does not swap on a record if a peer announces that it has seen a newer one (§2).
     HeardGeneration,
     /// A forced promotion is for the epoch that the human saw, and no other.
     ForceOnce,
     /// Until a forced leader's epoch is committed, every election needs that leader's seal (I8).
     ForceCounts,
 
-    // Of the generic leader election:
+    // The rules of the generic Lease election:
     /// The deadline counts from before the request, not from its answer.
     FromRequest,
-    /// The holder stops by itself at its deadline, not when it is told of another.
+    /// The holder stops at its deadline, without waiting to hear of another holder.
     OwnDeadline,
     /// A candidate waits for the TTL of the record, not for its own.
     RecordTtl,
-    /// A 409 is re-read; it is not taken for one's own earlier success.
+    /// After a 409 the holder reads the Lease instead of assuming that its own earlier write succeeded.
     ConflictIsNoSuccess,
-    /// A 409 is re-read; it is not taken for the loss of the leadership.
+    /// After a 409 the holder reads the Lease instead of assuming that it has lost it.
     ConflictIsNoLoss,
-    /// A request without an answer prolongs nothing.
+    /// A request without a response does not extend the deadline.
     UnknownProlongsNothing,
-    /// A missing Lease is waited for as a silent holder is.
+    /// A candidate waits for a missing Lease as it would for a silent holder.
     MissingIsUnknown,
-    /// A Lease that nobody ever held is waited for too: it may stand in for one that was deleted.
+    /// A candidate also waits for a never-held Lease, which may have replaced a deleted one.
     NeverHeldIsUnknown,
     /// A holder stops acting before it asks for the release.
     StopBeforeRelease,
-    /// A taker raises the epoch above the record's.
+    /// A new holder raises the epoch above the record's.
     EpochGrows,
     /// A new Lease's epochs begin above its `resourceVersion`, and so above those of every deleted one.
     EpochFromVersion,
-    /// A holder that nobody replaced after its deadline gets a new epoch when it leads again.
+    /// A holder that missed its deadline gets a new epoch when it leads again, even if no other candidate
+    /// led.
     NewTermNewEpoch,
-    /// The timer of a silent holder is armed when its renewal is observed, and by each renewal anew.
+    /// Each observed renewal restarts the timeout for a silent holder.
     TimerFromRenewal,
 }
 
@@ -138,13 +143,11 @@ impl Rules {
         self.off & (1 << rule as u64) == 0
     }
 
-    /// Lets this rule hold no longer.
     #[cfg(any(test, feature = "switchable-rules"))]
     pub const fn switch_off(&mut self, rule: Rule) {
         self.off |= 1 << rule as u64;
     }
 
-    /// The same without this rule.
     #[cfg(any(test, feature = "switchable-rules"))]
     #[must_use]
     pub const fn without(mut self, rule: Rule) -> Self {

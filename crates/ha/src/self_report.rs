@@ -1,4 +1,4 @@
-//! What a member says of itself, from its view: whether its seal counts, and its whole announcement.
+//! Builds a member's announcement and seal report from its view.
 
 use crate::announcement::{Announcement, Condition, Echo, SealReport};
 use crate::decision::Decision;
@@ -30,7 +30,7 @@ pub fn older_life_may_lead(view: &View) -> bool {
 }
 
 impl Announcement {
-    /// The announcement that follows a decision on this view. `address` is this pod's.
+    /// Builds the announcement to send after this decision. `address` is this pod's address.
     pub fn compose(view: &View, decision: &Decision, address: &str, sent_at: Instant) -> Self {
         let known = match &view.record {
             RecordView::Known { record, .. } => Some(&**record),

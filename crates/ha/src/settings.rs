@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Epoch, MemberName};
 
-/// How a commit becomes safe.
+/// When a commit is acknowledged to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DurabilityMode {
-    /// A quorum of standbys flushes it before it is acknowledged.
+    /// After a quorum of standbys has flushed it.
     Quorum,
-    /// It is acknowledged at once. A failover may lose up to `max_lag_bytes`, and reports it.
+    /// Without waiting for standbys. A failover may lose up to `max_lag_bytes`, and reports the loss.
     Async,
 }
 
@@ -21,7 +21,7 @@ pub enum DurabilityMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum WhenShort {
-    /// After `shrink_after` it goes on with those that are there, or alone.
+    /// After `shrink_after`, the leader continues with the remaining standbys, or alone.
     Continue,
     /// Writes wait until enough standbys are back.
     Block,
@@ -29,8 +29,8 @@ pub enum WhenShort {
 
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
-/// It names the epoch that the human saw, so that it is used at most once: every promotion ends that epoch, and
-/// so does a leader that serves and reads the request.
+/// It names the epoch that the human saw, so that it is used at most once: every promotion ends that epoch,
+/// and so does a leader that serves and reads the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
@@ -50,11 +50,11 @@ pub struct Settings {
     pub when_short: WhenShort,
     /// Asynchronous mode: a standby that is further behind is no candidate.
     pub max_lag_bytes: u64,
-    /// After so long a silence, a standby suspects the leader.
+    /// How long the leader may be silent before a standby suspects it.
     pub detection: Duration,
-    /// After so long a silence, a leader stops itself.
+    /// How long a leader runs without confirmations or a read of the record before it stops itself.
     pub fence: Duration,
-    /// After so long without a standby, the electorate shrinks.
+    /// How long a standby may fail to keep up before it is removed from the electorate.
     pub shrink_after: Duration,
     /// Asynchronous mode: the length of the lease, at least 15 s.
     pub lease: Duration,
@@ -62,11 +62,10 @@ pub struct Settings {
     pub priorities: BTreeMap<MemberName, i32>,
     /// The members that may be elected.
     pub electable: BTreeSet<MemberName>,
-    /// Members that are about to be removed or restarted. They switch over when they lead, and are not added to
-    /// an electorate.
+    /// Members that are about to be removed or restarted. They switch over when they lead, and are not added
+    /// to an electorate.
     pub leaving: BTreeSet<MemberName>,
-    /// The operator is paused, so `leaving` is void. Elections go on, and so does everything that a quorum or a
-    /// human needs.
+    /// The operator is paused, so `leaving` is ignored. Elections, fencing and requests of humans still work.
     #[serde(default)]
     pub paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,7 +92,7 @@ impl Settings {
         }
     }
 
-    /// Whether the operator wants this member away, and is not paused.
+    /// Whether the operator wants to remove or restart this member, and is not paused.
     pub fn is_leaving(&self, member: &MemberName) -> bool {
         !self.paused && self.leaving.contains(member)
     }

@@ -1,4 +1,4 @@
-//! The protocol's basic types, so that one number cannot be taken for another.
+//! Newtypes for the protocol's numbers and identities, so that they cannot be mixed up.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch that an election against this one aims at.
+    /// The lowest epoch that an election against this one can begin.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -197,13 +197,12 @@ impl Instant {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// This instant moved on by `by`.
     #[must_use]
     pub fn after(self, by: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// This instant moved back by `by`; the boot at the earliest.
+    /// Saturates at the machine's boot.
     #[must_use]
     pub fn before(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))

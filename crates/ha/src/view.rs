@@ -1,7 +1,7 @@
-//! Everything that one agent knows at one instant. The driver builds it.
+//! The view: everything that one agent knows at one instant. The driver builds it for each decision.
 //!
-//! Unknown is a value: a failed probe, an unreadable object and a position that nobody measured are not zero,
-//! absent or empty.
+//! Unknown is a separate value. A failed probe, an unreadable object or an unmeasured position is never
+//! represented as zero, absent or empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,19 +19,18 @@ use crate::types::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "state")]
 pub enum RecordView {
-    /// It was never read since this agent started.
+    /// The record has not been read since this agent started.
     Unknown { why: String },
-    /// The API server answered that there is none. That means unknown, never free.
+    /// The API server answered that there is no record. A leader may still exist.
     Missing,
-    /// It belongs to another cluster, does not parse, or contradicts the Lease's spec (K20).
+    /// The record belongs to another cluster, does not parse, or contradicts the Lease's spec (K20).
     Tampered { why: String },
-    /// It was read, and this is the newest snapshot.
+    /// The newest snapshot of the record.
     #[serde(rename_all = "camelCase")]
     Known {
         record: Box<Record>,
         /// The version that a compare-and-swap on this snapshot must name.
         version: Version,
-        /// The Lease's UID.
         lease_uid: String,
         /// When the newest read of this version was sent. A watch does not count.
         confirmed_at: Instant,
@@ -40,15 +39,14 @@ pub enum RecordView {
     },
 }
 
-/// The member that a standby streams from, in the life that was checked.
+/// The member and life that a standby streams from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Upstream {
     pub member: MemberId,
     pub boot: Boot,
-    /// The pod's address.
     pub address: String,
-    /// The epoch that it leads.
+    /// The epoch that the member leads.
     pub epoch: Epoch,
 }
 
@@ -58,9 +56,9 @@ pub struct Upstream {
 pub struct Stopped {
     /// The timeline in the control file.
     pub timeline: Timeline,
-    /// It was a standby when it last ran.
+    /// The server was a standby when it last ran.
     pub was_standby: bool,
-    /// It was stopped cleanly, by its control file.
+    /// The control file shows a clean shutdown.
     pub clean: bool,
     /// The end of a cleanly stopped primary's shutdown checkpoint (P23). None otherwise.
     pub end: Option<Position>,
@@ -70,28 +68,28 @@ pub struct Stopped {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Standby {
-    /// The timeline that it replays.
+    /// The timeline that the server is replaying.
     pub timeline: Timeline,
     /// The upstream in its configuration. None when `primary_conninfo` is empty.
     pub upstream: Option<Upstream>,
-    /// Its walreceiver is streaming.
+    /// The walreceiver is streaming.
     pub streaming: bool,
-    /// How far its walreceiver has flushed since this start of PostgreSQL. None when unknown: after a restart a
-    /// standby does not say (P8).
+    /// How far the walreceiver has flushed since this start of PostgreSQL. `None` if unknown, as it is right
+    /// after a restart (P8).
     pub received: Option<Lsn>,
-    /// When `received` last grew, which is a sign of life of its sender. None when nobody saw it grow.
+    /// When `received` last grew, which is a sign of life of the upstream. `None` if it was never seen to
+    /// grow.
     pub received_at: Option<Instant>,
-    /// How far it has replayed.
     pub replayed: Option<Lsn>,
-    /// The end of the local log, found by reading the WAL files while it streams from nobody (§4 step 3). None
-    /// until then.
+    /// The end of the local log, found by reading the WAL files while the server is not streaming (§4 step
+    /// 3). `None` until then.
     pub end: Option<Position>,
-    /// Closed from just before its promotion (§4 step 6).
+    /// The gate is closed just before the promotion (§4 step 6).
     #[serde(default)]
     pub gate: Gate,
-    /// It accepts connections. Otherwise its state is known from its files and processes. That happens while a
-    /// transaction with many savepoints is open (P29). Such a standby follows, seals itself and is promoted
-    /// like any other.
+    /// The server accepts connections. A standby may reject them while a transaction with many savepoints is
+    /// open (P29). Its state then comes from its files and processes, and it follows, seals itself and is
+    /// promoted like any other.
     #[serde(default = "answers")]
     pub answers: bool,
 }
@@ -101,13 +99,13 @@ fn answers() -> bool {
 }
 
 impl Standby {
-    /// Whether it has not replayed all of its log yet.
+    /// Whether part of the local log is still to be replayed.
     pub fn has_backlog(&self) -> bool {
         self.end.is_some_and(|end| self.replayed.is_some_and(|replayed| replayed < end.lsn))
     }
 }
 
-/// Who may connect.
+/// Which connections `pg_hba.conf` admits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Gate {
@@ -118,7 +116,7 @@ pub enum Gate {
     Open,
 }
 
-/// The `synchronous_standby_names` that are surely in force, which `SHOW` does not tell (P5).
+/// The `synchronous_standby_names` that are certainly in effect. `SHOW` reports a new value earlier (P5).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "names")]
 pub enum Names {
@@ -126,7 +124,7 @@ pub enum Names {
     Placeholder,
     /// The setting is empty: the leader commits alone.
     Alone,
-    /// So many of these standbys must have flushed a commit.
+    /// `acks` of these standbys must flush a commit.
     Quorum {
         members: BTreeSet<Incarnation>,
         acks: u32,
@@ -137,11 +135,11 @@ pub enum Names {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Walsender {
-    /// Its state is `streaming`.
+    /// The `state` column is `streaming`.
     pub streaming: bool,
-    /// Its flush position. None when it is NULL (P14).
+    /// The flush position, or `None` if it is NULL (P14).
     pub flushed: Option<Lsn>,
-    /// How far its standby has replayed, if that is known.
+    /// The replay position, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed: Option<Lsn>,
 }
@@ -151,12 +149,12 @@ pub struct Walsender {
 #[serde(rename_all = "camelCase")]
 pub struct Primary {
     pub timeline: Timeline,
-    /// The timeline in the control file, which is the new one only after the first checkpoint of the promotion.
+    /// The timeline in the control file, which is the new one only after the first checkpoint of the
+    /// promotion.
     pub control_timeline: Timeline,
-    /// Who may connect.
     pub gate: Gate,
     pub names: Names,
-    /// Its own flush position.
+    /// The primary's own flush position.
     pub flushed: Lsn,
     /// A position at or after the first record of this start as a primary: w members must have flushed it
     /// before the gate opens (I13).
@@ -164,13 +162,13 @@ pub struct Primary {
     /// The first transaction id that no earlier term used (§4 step 8). None when it was not read since this
     /// start.
     pub fence_xid: Option<u64>,
-    /// Who streams from it.
+    /// The connected standbys.
     pub walsenders: BTreeMap<Incarnation, Walsender>,
     /// The members whose slot and replication role exist.
     pub prepared: BTreeSet<Incarnation>,
     /// Roles, passwords and the first database exist.
     pub provisioned: bool,
-    /// Where the WAL begins that this server has without a gap. None when nobody has looked yet.
+    /// The start of this server's contiguous WAL. `None` if it has not been determined yet.
     #[serde(default)]
     pub wal_begins: Option<Lsn>,
 }
@@ -179,33 +177,33 @@ pub struct Primary {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "is")]
 pub enum Postgres {
-    /// Nothing is known: it may run or not, in any role.
+    /// PostgreSQL may or may not be running, in any role.
     Unknown { why: String },
     /// There is no usable data directory.
     Absent,
     /// A long action uses the data directory: initdb, clone, rewind.
     Busy { with: String },
-    /// It does not run.
+    /// PostgreSQL has data but is not running.
     Stopped(Stopped),
-    /// It runs and does not answer yet.
+    /// PostgreSQL is running but does not accept connections yet.
     Starting,
-    /// It runs in recovery.
+    /// PostgreSQL is running in recovery.
     Standby(Standby),
-    /// It runs out of recovery.
+    /// PostgreSQL is running out of recovery.
     Primary(Box<Primary>),
 }
 
-/// What was last heard of a peer.
+/// The latest information about a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Peer {
     pub announcement: Announcement,
-    /// When it arrived.
+    /// When the announcement arrived.
     pub heard_at: Instant,
-    /// The newest `sent_at` of this boot that the peer has echoed. The peer's announcement is newer than that,
-    /// so deadlines count from here (§5).
+    /// The newest `sent_at` of our own announcements in this boot that the peer has echoed. The peer sent its
+    /// announcement after that instant, so deadlines can safely count from it (§5).
     pub confirmed_at: Option<Instant>,
-    /// Since it was last heard, its connections were reset and a new one was refused.
+    /// Since the last announcement, the connections to the peer were reset and a new one was refused.
     pub refused: bool,
 }
 
@@ -215,9 +213,9 @@ pub struct Peer {
 pub enum Route {
     /// Not read yet.
     Unknown,
-    /// At this boot of this pod.
+    /// The route points at this boot of this pod.
     Here {
-        /// The epoch under which it was written.
+        /// The epoch under which the route was written.
         epoch: Epoch,
     },
     /// Elsewhere or nowhere.
@@ -234,7 +232,7 @@ pub struct View {
     pub node: String,
     /// The supervisor holds the volume's lock.
     pub holds_volume_lock: bool,
-    /// The pod is being terminated, or somebody asked the member to leave.
+    /// The pod is terminating, or the member was asked to leave.
     pub terminating: bool,
     pub settings: Settings,
     pub record: RecordView,
@@ -248,7 +246,7 @@ pub struct View {
     /// A promotion is under way, and PostgreSQL does not show it yet.
     #[serde(default)]
     pub promoting: bool,
-    /// When that promotion last made progress. It may have much to replay.
+    /// When that promotion last made progress. A promotion may have a lot of WAL to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
     /// Where the WAL files of a rewound directory end, while it neither accepts connections nor streams.

@@ -1,7 +1,7 @@
-//! What a member waits for, one value for each branch that waits.
+//! The conditions that a member can wait for, one for each branch of `decide` that waits.
 //!
-//! People read it in the log and in `/status`, and tests compare it. The texts are fixed, so that no unforeseen
-//! case can hide in free text.
+//! The texts appear in the log and in `/status`, and tests compare them. They are an enum instead of free
+//! text, so that every case is listed here.
 
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,7 @@ mod tests {
     use super::Awaited;
 
     #[test]
-    fn people_read_words() {
+    fn a_wait_reason_serializes_as_its_text() {
         let said = serde_json::to_string(&Awaited::Successor).unwrap();
         assert_eq!(said, r#""a successor that holds everything""#);
         assert_eq!(serde_json::from_str::<Awaited>(&said).unwrap(), Awaited::Successor);

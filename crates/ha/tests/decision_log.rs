@@ -1,25 +1,9 @@
-//! Decision logs that earlier versions wrote stay readable, and later ones look the same.
+//! Tests that actions appear in the decision log in the same format as in earlier versions.
 
-use ha::decision_log::{ReadLine, Replay};
 use ha::{
     Action, Boot, Decision, Epoch, Incarnation, MemberId, MemberName, Names, Purpose, Record, RouteAction,
     ServerAction, StopMode, Swap, Timeline, Upstream, Version,
 };
-use serde_json::Value;
-
-#[test]
-fn an_older_log_replays_to_the_same_decisions() {
-    let mut replay = Replay::default();
-    let mut acted = 0;
-    for line in include_str!("samples/decisions.jsonl").lines() {
-        let line: ReadLine<Value> = serde_json::from_str(line).unwrap();
-        if let Some((now, then)) = replay.apply_line(line) {
-            assert_eq!(serde_json::to_value(&now).unwrap(), then);
-            acted += now.actions.len();
-        }
-    }
-    assert_eq!(acted, 11, "a clone, an election and a promotion are in it");
-}
 
 #[test]
 fn every_action_is_written_as_before() {

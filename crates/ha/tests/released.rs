@@ -1,5 +1,5 @@
-//! Records, promises and announcements of released versions are read without loss. A cluster is upgraded member by
-//! member, so agents of both versions read the same record and hear each other.
+//! Records, promises and announcements of released versions are read without loss. A cluster is upgraded
+//! member by member, so agents of both versions read the same record and hear each other.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -33,7 +33,7 @@ fn promises() {
 fn announcements() {
     for sample in samples("announcements") {
         let mut said: Value = read(&sample);
-        // Notes for people travel in the same message; `crates/agent` reads them.
+        // This field travels in the same message, but `crates/agent` parses it.
         said.as_object_mut().unwrap().remove("divergedWal");
         assert_kept::<Announcement>(&sample, &said.to_string());
     }

@@ -1,20 +1,21 @@
-//! Asynchronous mode: a lease in the record takes the place of the quorum (§1.2, §5).
+//! Asynchronous mode, in which a lease in the record replaces the quorum (§1.2, §5).
 //!
-//! **Lease.** The leader's authority must end before any other member believes that it has. The leader counts
-//! from before it sent its last write and stops after nine tenths of the lease. The others count from when they
-//! saw the renewal and wait for five quarters of it. This allows for clocks that run ten per cent fast or slow.
-//! An agent that does not remember when it wrote the lease has no authority until it has written it again,
+//! **Lease.** The leader must stop before any other member considers its lease expired. The leader counts
+//! from before it sent its last write and stops after 9/10 of the lease. Its peers count from when they saw
+//! the renewal and wait for 5/4 of the lease. The margin allows for clocks that run 10 % fast or slow. An
+//! agent that does not remember when it wrote the lease has no authority until it writes the lease again,
 //! because the lease that it reads may be old.
 //!
-//! **API server away.** A healthy primary goes on without the API server (§1.4). Whoever hears a leader elects
-//! nobody for seven tenths of a lease. A leader whom all electable members have heard leads on for two tenths,
-//! counted from before it spoke. The difference covers clocks, and the five seconds in which PID 1 or the
-//! agent's watchdog ends a PostgreSQL whose driver hangs.
+//! **API server down.** A healthy primary continues without the API server (§1.4). A member that hears a
+//! leader starts no election for 7/10 of a lease. A leader whose announcement all electable members have
+//! confirmed may continue for 2/10 of a lease, counted from before it sent the announcement. The margin
+//! covers clock rates, and the five seconds that PID 1 or the agent's watchdog needs to kill PostgreSQL when
+//! the driver hangs.
 //!
-//! **Loss.** A failover may lose at most `maxLag`, measured against the furthest position that the leader is
-//! known to have written: from its announcements, from the record, or from the end of its log after a clean
-//! stop. A planned switchover loses nothing while a member that holds everything is there: `a_planned_*` in the
-//! tests.
+//! **Loss.** A failover may lose at most `maxLag`, measured against the highest position that the leader is
+//! known to have written. That position comes from its announcements, from the record, or from the end of its
+//! log after a clean stop. A switchover loses nothing as long as a member with the complete log is available
+//! (tests `a_planned_*`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,14 +34,14 @@ use super::divergence::agreement;
 use super::switchover;
 use super::votes::Vote;
 
-/// The length of the lease that a new term's record states. None in quorum mode.
+/// The lease duration to write into the record of a new term, or `None` in quorum mode.
 pub(super) fn lease_millis(ctx: &DecisionContext<'_>) -> Option<u64> {
     let settings = &ctx.view.settings;
     (settings.mode == DurabilityMode::Async)
         .then(|| u64::try_from(settings.lease.as_millis()).unwrap_or(u64::MAX).max(15_000))
 }
 
-/// Whether the leader's lease has surely ended. Always true in quorum mode, which needs no time.
+/// Whether the leader's lease has certainly expired. Always true in quorum mode, which needs no clocks.
 pub(super) fn may_elect(ctx: &mut DecisionContext<'_>) -> bool {
     let Some(millis) = ctx.record().lease_millis else { return true };
     note_end_of_log(ctx);
@@ -68,7 +69,7 @@ pub(super) fn may_elect(ctx: &mut DecisionContext<'_>) -> bool {
     false
 }
 
-/// Remembers since when the leader has reported the end of its log.
+/// Remembers when the leader first reported the end of its log.
 fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     let Some(leader) = ctx.record().leader.as_ref().map(LeaderId::member) else { return };
     let (epoch, record) = (ctx.epoch(), ctx.record());
@@ -78,16 +79,16 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Until when only a member that holds everything may succeed in a planned switchover. Counted from the end of
-/// the leader's stop, because that may take long.
+/// The time until which only a member with the complete log may win in a switchover. It counts from the end
+/// of the leader's shutdown, because a shutdown may take long.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
-    Some(ended.unwrap_or(announced).after(switchover::BOUND)).filter(|until| ctx.now < *until)
+    Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at this position lacks at most `maxLag`. `leader`: the sealed recorded leader's vote. Of
-/// a later life, it shows the least that the recorded life had written.
+/// Whether a candidate at this position lacks at most `maxLag`. `leader` is the recorded leader's vote, if
+/// that member is sealed. A vote from a later life is only a lower bound of what the recorded life wrote.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -106,8 +107,8 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Takes authority from a lease that was merely read. Only a simulator switches the rules off that forbid it;
-/// otherwise only a won swap gives authority ([`crate::Memory::won`]).
+/// Takes authority from a lease that was only read. This is unsafe and happens only when a simulator switches
+/// a rule off. Otherwise only a won swap gives authority ([`crate::Memory::won`]).
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);
@@ -117,48 +118,47 @@ pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// When the leader must stop, unless it renews its lease before.
+/// When the leader must stop unless it renews its lease first.
 fn lease_ends(ctx: &DecisionContext<'_>, millis: u64) -> Instant {
     let from = ctx.memory.lease_from.as_ref().map_or(Instant(0), |(_, at)| *at);
     from.after(Duration::from_millis(millis.saturating_mul(9) / 10))
 }
 
-/// When the leader must stop, unless it renews its lease or everybody confirms it before.
+/// When the leader must stop unless it renews its lease or all peers confirm it first.
 pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let millis = ctx.record().lease_millis?;
     let granted = ctx.memory.granted_at.map(|at| at.after(Duration::from_millis(millis / 5)));
     Some(lease_ends(ctx, millis).max(granted.unwrap_or_default()))
 }
 
-/// Remembers the time of this leader's last announcement that every electable member confirmed. Every known peer counts
-/// as electable, because its settings may be newer than ours.
+/// Remembers the send time of this leader's last announcement that every electable member confirmed. Every
+/// known peer counts as electable, because its settings may be newer than ours.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
-    let (now, turn) = (ctx.now, ctx.memory.turns);
-    // The previous announcement may be repeated until this turn ends. Only from the second turn on does every
-    // announcement say that this member leads.
-    let again = std::mem::replace(&mut ctx.memory.led_turn, turn) + 1 == turn;
-    let says_since = ctx.memory.says_since.take().unwrap_or(now);
-    ctx.memory.says_since = again.then_some(says_since);
+    let (now, turn) = (ctx.now, ctx.memory.decision_count);
+    // The driver may resend the previous announcement until this decision is done. Only from the second
+    // consecutive decision as the leader is every announcement certain to say that this member leads.
+    let again = std::mem::replace(&mut ctx.memory.last_leading_decision, turn) + 1 == turn;
+    let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
+    ctx.memory.announces_lead_since = again.then_some(announces_lead_since);
     let me = &ctx.me().name;
     let peers = ctx.view.settings.electable.iter().chain(ctx.view.peers.keys());
     let others: BTreeSet<&MemberName> = peers.filter(|name| *name != me).collect();
     let mut oldest = now;
     for name in &others {
         let Some(peer) = ctx.view.peers.get(*name) else { return };
-        let confirmed = peer.confirmed_at.filter(|at| again && *at >= says_since);
+        let confirmed = peer.confirmed_at.filter(|at| again && *at >= announces_lead_since);
         let Some(at) = confirmed.filter(|_| peer.announcement.sealed_below <= ctx.epoch()) else { return };
         oldest = oldest.min(at);
     }
     ctx.memory.granted_at = ctx.memory.granted_at.max(Some(oldest));
 }
 
-/// Whether the lease ended before its leader could start.
+/// Whether the lease has expired, which can happen before its leader has even started.
 pub(super) fn lease_is_over(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().lease_millis.is_some_and(|millis| ctx.now >= lease_ends(ctx, millis))
 }
 
-/// Renews the lease after a third of it, and at once while the record does not say how far this leader has
-/// written.
+/// Renews the lease after a third of its duration, or at once if the record lacks the leader's position.
 pub(super) fn renew_lease(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(millis) = ctx.record().lease_millis else { return };
     // An agent that does not know when it renewed the lease renews it at once.

@@ -1,8 +1,8 @@
-//! The first leader of a cluster that has never had data.
+//! Chooses the first leader of a cluster that has never had data.
 //!
-//! A member runs initdb only when the operator made the record `uninitialised`, its volume never had data, and
-//! it is electable. Several may do so: one compare-and-swap wins, and the data directories of the others have
-//! never served anybody (K15).
+//! A member runs initdb only if the operator created the record as `uninitialised`, the member's volume never
+//! had data, and the member is electable. Several members may do so. One wins the compare-and-swap, and the
+//! others can wipe their data directories, which never served a client (K15).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::asynchronous;
 use super::context::DecisionContext;
 
 /// How long each electable member waits for the one with the next lower ordinal.
-const STAGGER: Duration = Duration::from_secs(5);
+const INITDB_STAGGER: Duration = Duration::from_secs(5);
 
 pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
     let view = ctx.view;
@@ -67,7 +67,7 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
                 .electable
                 .iter()
                 .filter(|name| (name.ordinal(), *name) < (ctx.me().name.ordinal(), &ctx.me().name));
-            let due = since.after(STAGGER * u32::try_from(before.count()).unwrap_or(u32::MAX));
+            let due = since.after(INITDB_STAGGER * u32::try_from(before.count()).unwrap_or(u32::MAX));
             if ctx.now >= due {
                 ctx.because(Reason::Initialising);
                 ctx.order(ServerAction::Initialise);
@@ -81,7 +81,6 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Records this member as the first leader.
 fn record_first_leader(ctx: &mut DecisionContext<'_>, epoch: Epoch, timeline: Timeline) {
     let mut first = Record {
         phase: Phase::Running,

@@ -1,10 +1,10 @@
-//! What happens without a rule. Only simulators compile it.
+//! Unsafe behavior that replaces a switched-off rule. Only tests and simulators compile it.
 
 use super::context::{DecisionContext, names_for};
 use crate::action::{Purpose, ServerAction, Swap};
 use crate::decision::Reason;
 
-/// Starts as the primary because of a record that was merely read, which [`Rule::StartAsStandby`] prevents.
+/// Starts as the primary on a record that was only read, not won. `Rule::StartAsStandby` prevents this.
 pub(super) fn start_without_authority(ctx: &mut DecisionContext<'_>) {
     let (Some(version), Some(newest)) = (ctx.snapshot.version, ctx.record().current_electorate()) else {
         return;

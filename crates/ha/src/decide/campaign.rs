@@ -1,8 +1,9 @@
 //! The election: a standby seals itself, reports its position, counts the seals, and wins (§4 steps 2–5).
 //!
-//! A candidate counts the sealed members whose position is not above its own. It wins by compare-and-swap when
-//! they satisfy every electorate of the snapshot that it swaps on. Fewer seals, or seals of an older epoch,
-//! would lose commits: the tests `i4_*` and `i5_*` and the mutations of the simulator show it (I2–I6).
+//! A candidate counts the sealed members whose position is not above its own. If they satisfy every
+//! electorate of a snapshot of the record, it tries a compare-and-swap on that snapshot. Accepting fewer
+//! seals, or seals of an older epoch, would lose commits, as the tests `i4_*` and `i5_*` and the simulator's
+//! mutations show (I2–I6).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,13 +27,13 @@ use super::{forced_promotion, suspicion};
 
 /// How long each candidate waits for the next better one.
 const RANK_DELAY: Duration = Duration::from_millis(300);
-/// How much longer a candidate waits that will be restarted soon, or that is not the wanted successor.
+/// The extra delay of a candidate that will be restarted soon, or that is not the named successor.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
-/// Lets a standby suspect the leader, seal itself, and stand for election. `certain`: the reason to do so
-/// without waiting for silence, when this member itself is the recorded leader and does not lead.
+/// Lets a standby suspect the leader, seal itself, and run for election. `certain` is a reason to start
+/// without waiting for a timeout. It is given when this member is the recorded leader but does not lead.
 ///
-/// True when this member is sealed or seals itself, so that it does not follow the leader.
+/// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
     ctx: &mut DecisionContext<'_>,
     standby: &Standby,
@@ -49,8 +50,8 @@ pub(super) fn run_campaign(
     }
     let sealed = ctx.view.promise.sealed_below > epoch;
     if !sealed {
-        // A member seals itself even if it may not become the leader. Otherwise an election could lack a quorum
-        // (patroni#3662).
+        // A member seals itself even if it may not become the leader. Otherwise an election could lack a
+        // quorum (patroni#3662).
         let needed = voter && !ctx.record().has_lease();
         let stands = (voter || forced) && (needed || ctx.is_electable());
         if suspects && !stands {
@@ -71,7 +72,7 @@ pub(super) fn run_campaign(
         return true;
     }
     if standby.upstream.is_some() || standby.streaming {
-        // The seal is on disk, but the stream has not ended: order it again.
+        // The seal is on disk, but the stream has not ended yet. Ordering the seal again ends it.
         ctx.because(Reason::WaitingForEndOfLog);
         ctx.order(ServerAction::Seal { below: ctx.view.promise.sealed_below });
         return true;
@@ -87,8 +88,8 @@ pub(super) fn run_campaign(
     if ctx.view.terminating || ctx.snapshot.version.is_none() {
         return true;
     }
-    // A leader that is heard raises its epoch above this seal, and this member follows again. If the leader
-    // cannot, the sealed quorum must not wait for it.
+    // The leader is alive, so give it time to raise its epoch to this seal, which lets this member follow
+    // again. The wait is limited, because the leader may be unable to write the record.
     let patience = ctx.view.settings.detection;
     let sealed_at = ctx.memory.sealed_since.map_or(ctx.now, |(_, at)| at);
     if !suspects && ctx.now.since(sealed_at) < patience {
@@ -150,7 +151,6 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
     swap_to_win(ctx, standby, &votes, end);
 }
 
-/// How long this candidate waits for better ones.
 fn delay_for_better_candidates(
     ctx: &mut DecisionContext<'_>,
     standby: &Standby,

@@ -1,4 +1,4 @@
-//! What every rule works with: the view, the memory, and the decision so far.
+//! The context that all rules share: the view, the memory, and the decision so far.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::types::{Epoch, Instant, MemberId, Version};
 use crate::view::{Names, Peer, View};
 use crate::wait_reasons::Awaited;
 
-/// An older announcement says nothing about the present. Five heartbeats.
-pub(super) const FRESH: Duration = Duration::from_secs(1);
+/// The age up to which an announcement counts as current: five heartbeats.
+pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
-/// A snapshot of the record. Without a version, nothing may be swapped.
+/// A snapshot of the record. It has no version if it may be outdated, and then no swap is allowed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Snapshot<'a> {
     pub(super) record: &'a Record,
@@ -62,14 +62,14 @@ impl<'a> DecisionContext<'a> {
         self.out.because.push(Reason::Waiting { what });
     }
 
-    /// Decides again at this instant at the latest.
+    /// Asks the driver to call `decide` again at this instant at the latest.
     pub(super) fn wake_at(&mut self, at: Instant) {
         if at > self.now {
             self.out.wake_at = Some(self.out.wake_at.map_or(at, |known| known.min(at)));
         }
     }
 
-    /// Orders an action at most once in this time, and decides again when the next try is due.
+    /// Orders an action of this kind at most once per `pause`. If it is too early, wakes up when it is due.
     pub(super) fn order_paced(&mut self, pause: Duration, action: ServerAction) {
         let kind = action.kind();
         if self.memory.paced(kind, self.now, pause) {
@@ -87,7 +87,7 @@ impl<'a> DecisionContext<'a> {
             && !self.out.actions.iter().any(|action| matches!(action, Action::Swap(_)))
     }
 
-    /// Orders a swap on the version of the snapshot. True when it was ordered.
+    /// Orders a swap on the version of the snapshot. Returns whether the swap was ordered.
     pub(super) fn swap(&mut self, mut record: Record, purpose: Purpose) -> bool {
         let Some(version) = self.snapshot.version else { return false };
         if !self.may_swap() {
@@ -105,7 +105,12 @@ impl<'a> DecisionContext<'a> {
         true
     }
 
-    /// This life of the member, as a leader.
+    /// When this agent first saw the record's epoch.
+    pub(super) fn epoch_seen_at(&self) -> Instant {
+        self.memory.epoch_seen.map_or(self.now, |(_, at)| at)
+    }
+
+    /// The identity that the record gets when this life of the member becomes the leader.
     pub(super) fn this_life(&self) -> LeaderId {
         LeaderId {
             name: self.me().name.clone(),
@@ -125,8 +130,8 @@ impl<'a> DecisionContext<'a> {
             .is_some_and(|leader| leader.member() == *self.me() && leader.boot == self.view.boot)
     }
 
-    /// Whether no older process of this volume can still lead: this is the recorded life, or a later one whose
-    /// volume lock excludes the recorded one (§2).
+    /// Whether no older process of this volume can still lead: this is the recorded life, or a later one
+    /// whose volume lock excludes the recorded one (§2).
     pub(super) fn excludes_older_lives(&self) -> bool {
         let Some(leader) = self.record().leader.as_ref() else { return false };
         leader.boot == self.view.boot
@@ -135,20 +140,20 @@ impl<'a> DecisionContext<'a> {
     }
 
     pub(super) fn is_fresh(&self, peer: &Peer) -> bool {
-        self.now.since(peer.heard_at) <= FRESH
+        self.now.since(peer.heard_at) <= MAX_ANNOUNCEMENT_AGE
     }
 
-    /// The latest announcements of the peers that were heard lately.
+    /// The latest announcement of each peer that was heard within [`MAX_ANNOUNCEMENT_AGE`].
     pub(super) fn fresh_peers(&self) -> impl Iterator<Item = &'a Announcement> + use<'a> {
         let now = self.now;
         self.view
             .peers
             .values()
-            .filter(move |peer| now.since(peer.heard_at) <= FRESH)
+            .filter(move |peer| now.since(peer.heard_at) <= MAX_ANNOUNCEMENT_AGE)
             .map(|peer| &peer.announcement)
     }
 
-    /// What was heard of the recorded leader, in any life of it.
+    /// The peer that the record names as the leader, whichever life of that member was heard last.
     pub(super) fn leader_peer(&self) -> Option<&'a Peer> {
         let leader = self.record().leader.as_ref()?;
         self.view.peers.get(&leader.name).filter(|peer| peer.announcement.member == leader.member())
@@ -160,9 +165,9 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// `leader_counts`: the recorded leader is sealed in a life that excludes older ones, so its seal counts
-    /// for the electorates of its own term. `doubtful`: sealed members of which an older life may still lead.
-    /// Their seals do not count for their own former terms.
+    /// `leader_counts` means that the recorded leader is sealed and no older life of it can still run, so its
+    /// seal counts for the electorates of its own term. `doubtful` holds the sealed members of which an older
+    /// life may still lead. Their seals do not count for their own former terms.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,
@@ -192,7 +197,7 @@ impl<'a> DecisionContext<'a> {
     }
 }
 
-/// The `synchronous_standby_names` that acknowledge exactly what this electorate does.
+/// The `synchronous_standby_names` under which a commit waits for exactly this electorate.
 pub fn names_for(electorate: &Electorate) -> Names {
     if electorate.members.is_empty() || electorate.acks == 0 {
         Names::Alone

@@ -1,24 +1,22 @@
-//! Whether a member's log can continue with the leader's, by the history in the record (§4 step 10).
+//! Compares a member's log with the leader's, using the timeline history in the record (§4 step 10).
 //!
-//! The history is a path of timelines that ends with the leader's. A log may continue if it ends on that path,
-//! no later than where the path left that timeline. Every other log has diverged, and so has one about which
-//! the history says nothing (P12).
+//! The history is a chain of timelines that ends with the leader's. A log can follow the leader if it ends on
+//! one of these timelines, at or before the point where the next one forked off. Every other log counts as
+//! diverged, including a log whose timeline the history does not mention (P12).
 
 use crate::record::Record;
 use crate::types::{Lsn, Position, Timeline};
 
-/// How a log relates to the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// It is a prefix of the leader's log, or on the leader's timeline.
+    /// The log is a prefix of the leader's log, or is on the leader's timeline.
     InLine,
-    /// It holds WAL that the leader's lacks, or the history is too short to tell.
+    /// The log holds WAL that the leader lacks, or the history is too short to decide.
     Diverged,
-    /// It is on a newer timeline than the record, so the record is old.
+    /// The log is on a newer timeline than the record, so the record is outdated.
     Ahead,
 }
 
-/// How a log that ends here relates to the leader's.
 pub(super) fn relation(record: &Record, end: Position) -> Relation {
     if end.timeline > record.timeline {
         return Relation::Ahead;
@@ -29,7 +27,7 @@ pub(super) fn relation(record: &Record, end: Position) -> Relation {
     }
 }
 
-/// How far a log that ends here agrees with the leader's. None when the history is too short to tell.
+/// The LSN up to which a log with this end equals the leader's. `None` if the history is too short.
 pub(super) fn agreement(record: &Record, end: Position) -> Option<Lsn> {
     timeline_path(record, end).find_map(|ours| {
         let theirs =
@@ -38,7 +36,7 @@ pub(super) fn agreement(record: &Record, end: Position) -> Option<Lsn> {
     })
 }
 
-/// The leader's log, which has no end yet.
+/// The end of the leader's log, taken as infinite because the log is still growing.
 fn log_of_leader(record: &Record) -> Position {
     Position { timeline: record.timeline, lsn: Lsn(u64::MAX) }
 }
@@ -48,7 +46,7 @@ fn timeline_path(record: &Record, end: Position) -> impl Iterator<Item = Positio
     std::iter::successors(Some(end), |part| {
         let entry =
             record.history.iter().find(|entry| entry.timeline == part.timeline && entry.parent.is_some())?;
-        // Each step goes to a strictly lower timeline, so this ends.
+        // Each step goes to a strictly lower timeline, so the iteration terminates.
         let timeline = entry.parent.filter(|parent: &Timeline| *parent < part.timeline)?;
         Some(Position { timeline, lsn: entry.fork_lsn?.min(part.lsn) })
     })
@@ -69,7 +67,7 @@ mod tests {
         };
         let mut record = Record::uninitialised("u");
         record.timeline = Timeline(5);
-        // 3 was won and came to nothing: 4 left 2.
+        // The promotion to timeline 3 failed, so timeline 4 forked from 2.
         record.history = vec![
             entry(1, 1, None),
             entry(2, 2, Some((1, 100))),

@@ -1,9 +1,10 @@
-//! Changes of the electorate: who must flush a commit (§6).
+//! Changes the electorate, the set of standbys whose flush a commit waits for (§6).
 //!
-//! An election must satisfy every electorate in the record, a commit only the one whose names are in force. So
-//! a change has three steps. The new electorate is added to the record. Then its names are set. When they are
-//! surely in force, and w of the new standbys have flushed everything written until then, the old electorates
-//! leave the record. A member that does not stream is never added (I8, I9).
+//! An election must satisfy every electorate in the record, but a commit needs only the one that
+//! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
+//! electorate is added to the record. Then the names are set. When they are certainly in effect and w of the
+//! new standbys have flushed everything written until then, the old electorates are removed from the record.
+//! A member that does not stream is never added (I8, I9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::action::Purpose;
 use crate::announcement::Condition;
 use crate::decision::Reason;
 use crate::electorate::Electorate;
-use crate::memory::Track;
+use crate::memory::StreamHealth;
 use crate::record::Record;
 use crate::rules::Rule;
 use crate::settings::{DurabilityMode, WhenShort};
@@ -23,25 +24,24 @@ use crate::wait_reasons::Awaited;
 use super::asynchronous;
 use super::context::{DecisionContext, names_for};
 
-/// How long a standby must stream before it is added.
-const SETTLED: Duration = Duration::from_secs(1);
-/// How far behind a standby may be when it is added: a few seconds of heavy writing.
-const CAUGHT_UP: u64 = 16 << 20;
+const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
+/// In bytes. Heavy load writes this much in a few seconds.
+const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
-/// Remembers the health of each standby's stream, and since when the names are in force.
+/// Remembers the health of each standby's stream, and a WAL position from after the names took effect.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let now = ctx.now;
     for (incarnation, sender) in &primary.walsenders {
-        let track = ctx.memory.standbys.entry(*incarnation).or_insert(Track {
+        let track = ctx.memory.standbys.entry(*incarnation).or_insert(StreamHealth {
             streaming_since: None,
             mark: primary.flushed,
-            well_at: now,
+            healthy_at: now,
         });
         if sender.streaming {
             track.streaming_since.get_or_insert(now);
             if sender.flushed.is_some_and(|flushed| flushed >= track.mark) {
                 track.mark = primary.flushed;
-                track.well_at = now;
+                track.healthy_at = now;
             }
         } else {
             track.streaming_since = None;
@@ -57,16 +57,16 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
     match &mut ctx.memory.names_in_force {
         Some((names, at)) if *names == primary.names => {
-            // The position of a later view is surely read after the names came into force, whatever the order
-            // of the driver's probes.
+            // Take the position from a later view than the first one with these names. It was then certainly
+            // read after the names took effect, in whatever order the driver probes.
             at.get_or_insert(primary.flushed);
         }
         other => *other = Some((primary.names.clone(), None)),
     }
 }
 
-/// The members of the newest electorate that have flushed this far. A volume counts once, even if the
-/// electorate names it twice because it went from one member to another (I10).
+/// The members of the newest electorate that have flushed up to `at`. A volume counts once, even if the
+/// electorate names it twice because it moved from one member to another (I10).
 pub(super) fn members_flushed_to(
     ctx: &DecisionContext<'_>,
     primary: &Primary,
@@ -88,8 +88,9 @@ pub(super) fn members_flushed_to(
         .collect()
 }
 
-/// Whether the newest electorate alone holds everything: its names are in force, and w of its members have
-/// flushed what was written before that. Before the gate first opens, this term's first record is enough (I8).
+/// Whether the older electorates can be removed: the names of the newest are in effect, and w of its members
+/// have flushed everything written before that. Until the gate first opens, this term's first WAL record is
+/// enough (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -129,8 +130,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // The order to set the former names is still under way. Going back now would take the old names for
-            // the new ones, and narrow the record to them just when that order takes effect.
+            // The names of the previous change are still being set. If the electorate changed back now, the
+            // old names would look like the wanted ones, and the record would be narrowed to them just as the
+            // pending names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -160,7 +162,7 @@ fn change_mode(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     }
 }
 
-/// The electorate as the settings and the standbys demand it.
+/// The electorate that the settings and the current health of the standbys call for.
 fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &Electorate) -> Electorate {
     let settings = &ctx.view.settings;
     let me = ctx.me().clone();
@@ -176,10 +178,10 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         let going = said.is_some_and(|said| said.terminating)
             || settings.is_leaving(&member.name)
             || !settings.electable.contains(&member.name);
-        let well_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.well_at);
+        let healthy_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.healthy_at);
         // This agent has never seen the standby, so the time counts from when the agent first saw the epoch.
-        let well_at = well_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
-        let gone_at = well_at.after(settings.shrink_after);
+        let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
+        let gone_at = healthy_at.after(settings.shrink_after);
         if !(replaced || going || now >= gone_at) {
             wake.push(gone_at);
             members.insert(member.clone());
@@ -206,13 +208,13 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         }
         let near = streams.is_some_and(|sender| {
             sender.streaming
-                && sender.flushed.is_some_and(|at| primary.flushed.0.saturating_sub(at.0) <= CAUGHT_UP)
+                && sender.flushed.is_some_and(|at| primary.flushed.0.saturating_sub(at.0) <= MAX_LAG_TO_JOIN)
         });
         if let Some(since) = since.filter(|_| near) {
-            if now.since(since) >= SETTLED {
+            if now.since(since) >= MIN_STREAMING_TIME {
                 members.insert(member.clone());
             } else {
-                wake.push(since.after(SETTLED));
+                wake.push(since.after(MIN_STREAMING_TIME));
             }
         }
     }
@@ -222,7 +224,8 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     let others = settings.electable.iter().filter(|name| **name != me.name).count();
     let floor = (settings.acks as usize).min(others);
     if settings.when_short == WhenShort::Block && members.len() < floor {
-        // Never fewer than the user asked for: commits wait for those that were there.
+        // Keep the missing members, because under `block` commits must wait for as many as the user asked
+        // for.
         members.extend(newest.members.iter().cloned());
         return Electorate::new(me, members, settings.acks.max(newest.acks));
     }

@@ -1,8 +1,9 @@
-//! When a running leader must stop itself (§5, I14, I15).
+//! Decides when a running leader must stop itself (§5, I14, I15).
 //!
-//! In quorum mode no commit depends on this, because w members no longer acknowledge to a deposed leader. It
-//! limits how long clients can read from one. Losing only the API server fences nobody. Nor does silence fence
-//! a leader whose newest electorate is empty, because nobody else can be elected.
+//! In quorum mode no commit depends on fencing, because a deposed leader no longer gets w acknowledgements.
+//! Fencing limits how long clients can read from such a leader. Losing only the API server never fences a
+//! leader. Losing its peers does not fence a leader whose newest electorate is empty, because no other member
+//! can be elected.
 
 use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
@@ -15,11 +16,11 @@ use std::time::Duration;
 
 use super::asynchronous;
 use super::context::DecisionContext;
-use super::standby::RESTART;
+use super::standby::RESTART_INTERVAL;
 
-/// Stops a former or present leader whose PostgreSQL does not answer, because of a lock on a catalogue, a
-/// hanging postmaster or crash recovery. It may still serve whoever is connected, so it needs the same
-/// authority as one that answers. True when it was stopped.
+/// Stops a former or current leader whose PostgreSQL does not answer, for example because of a catalog lock,
+/// a hung postmaster or crash recovery. The server may still serve open sessions, so it needs the same
+/// authority as a responsive one. Returns whether the server is being stopped.
 pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     if !ctx.holds(Rule::FenceUnheard) || !is_unresponsive_primary(ctx) {
         return false;
@@ -32,8 +33,8 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Whether PostgreSQL does not answer and was a primary when it last did. A server that has never answered this agent
-/// counts as a primary after `fence`, if the promise says that this life has led.
+/// Whether PostgreSQL does not answer and was a primary when it last did. A server that has never answered
+/// this agent counts as a primary after `fence`, if the promise says that this life has led.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
@@ -46,18 +47,17 @@ fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     if !unknown || led.is_none_or(|led| led.boot != ctx.view.boot || led.stopped) {
         return false;
     }
-    let due = ctx.memory.looks_since.unwrap_or(ctx.now).after(ctx.view.settings.fence);
+    let due = ctx.memory.first_decision_at.unwrap_or(ctx.now).after(ctx.view.settings.fence);
     ctx.wake_at(due);
     ctx.now >= due
 }
 
-/// Stops a server that does not answer, with a pause between the tries: a server whose files cannot be read
-/// never answers, even when it does not run.
+/// Pauses between attempts, because a server whose files cannot be read stays `Unknown` even after a stop.
 fn stop_unresponsive_server(ctx: &mut DecisionContext<'_>) {
     if let Postgres::Unknown { why } = &ctx.view.postgres {
         ctx.because(Reason::PostgresUnknown { why: why.clone() });
     }
-    ctx.order_paced(RESTART, ServerAction::Stop { mode: StopMode::Immediate });
+    ctx.order_paced(RESTART_INTERVAL, ServerAction::Stop { mode: StopMode::Immediate });
 }
 
 fn stop_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primary>, silence: Duration) {
@@ -69,13 +69,13 @@ fn stop_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primar
     }
 }
 
-/// Stops a leader without authority. True when it was stopped. `primary` is none when its PostgreSQL does not
-/// answer.
+/// Stops a leader that has lost its authority, and returns whether it did. `primary` is `None` if PostgreSQL
+/// does not answer.
 pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primary>) -> bool {
     let now = ctx.now;
     // For an agent that was started beside a running leader, authority begins with its first decision.
-    let first_look = ctx.memory.looks_since.unwrap_or(now);
-    let started = *ctx.memory.authority_at.get_or_insert(first_look);
+    let first_decision = ctx.memory.first_decision_at.unwrap_or(now);
+    let started = *ctx.memory.authority_at.get_or_insert(first_decision);
     if !ctx.holds(Rule::Fencing) {
         return false;
     }
@@ -114,8 +114,8 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The newest instant at which w members of the electorate in force had heard this leader and were not sealed.
-/// Then too few seals are left for any election.
+/// The latest instant at which w members of the electorate in effect had heard this leader and were not
+/// sealed. At that instant, too few members were left to seal for any election.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

@@ -1,12 +1,12 @@
-//! A promotion that a human forces although no election can be won: `allowDataLoss` (§1, "not covered").
+//! A promotion that a human forces with `allowDataLoss` when no election can be won (§1, "not covered").
 //!
 //! The request names a member and the epoch that the human saw. It is granted at most once, because every
-//! promotion ends that epoch, and so does a leader that serves. The member first waits for a safe election. It
-//! refuses while another member holds more, and it records what was given up.
+//! promotion ends that epoch, and so does a leader that is still serving. The member first waits for a safe
+//! election. It refuses while another member has a longer log, and it records what was lost.
 //!
-//! From then on only this member's copy counts. Until its epoch is committed nobody is elected without it, so
-//! that a later election cannot lose the commits that it kept. What other members hold beyond it has diverged,
-//! as after any promotion. The tests `forced_*` and the simulator's mutations `force-*` prove it.
+//! From then on only this member's copy counts. Until its epoch is committed, every election needs its seal,
+//! so that a later election cannot lose the commits that it kept. WAL that other members hold beyond its log
+//! has diverged, as after any promotion. See the tests `forced_*` and the simulator's mutations `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,11 +26,11 @@ use super::context::DecisionContext;
 use super::new_term::new_electorate;
 use super::votes::Vote;
 
-/// How long a safe election may take. This member waits for it before it seals itself, and again before it
-/// wins.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// The time allowed for a safe election. A forced member waits this long before it seals itself, and again
+/// before it wins.
+const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
-/// Whether a human forces this member to lead in the present epoch, and it does not refuse.
+/// Whether a human has forced this member to lead in the current epoch, and the member accepts.
 pub(super) fn is_requested(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     let Some(forced) = ctx.view.settings.forced.clone() else { return false };
     let epoch = ctx.epoch();
@@ -57,7 +57,6 @@ fn is_for_this_epoch(ctx: &DecisionContext<'_>, forced: &Forced) -> bool {
     forced.epoch == ctx.epoch() || (!ctx.holds(Rule::ForceOnce) && forced.epoch <= ctx.epoch())
 }
 
-/// Why the member refuses.
 fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
     let promise = &ctx.view.promise;
     if !ctx.is_electable()
@@ -92,11 +91,11 @@ fn refusal(ctx: &DecisionContext<'_>, standby: &Standby) -> Option<Refusal> {
         .map(|(member, position)| Refusal::AnotherHoldsMore { member, position })
 }
 
-/// Whether a safe election has had its time, since the request and since this member's seal.
+/// Whether a safe election has had enough time since both the request and this member's seal.
 pub(super) fn others_had_time(ctx: &mut DecisionContext<'_>) -> bool {
     let sealed = ctx.memory.sealed_since.map(|(_, at)| at);
     let Some(since) = ctx.memory.forced_since.map(|(_, at)| at).max(sealed) else { return false };
-    let due = since.after(PATIENCE);
+    let due = since.after(SAFE_ELECTION_TIME);
     ctx.wake_at(due);
     ctx.now >= due
 }
@@ -127,7 +126,7 @@ pub(super) fn swap_to_win(
     ctx.swap(next, Purpose::Force);
 }
 
-/// How far the copies that were heard of in this term reach beyond this position.
+/// How many bytes the longest known copy of this term extends beyond `kept`.
 fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, kept: Lsn) -> Option<u64> {
     let leader = ctx.memory.leader_flushed.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     let recorded = ctx.record().written;
@@ -135,8 +134,8 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
-/// A leader that serves ends the requested epoch, so that the request is not granted later, when it would lose
-/// more.
+/// Raises the epoch if a forced promotion names it although this leader is serving. Otherwise the request
+/// could be granted later, when it would lose more.
 pub(super) fn end_requested_epoch(ctx: &mut DecisionContext<'_>) {
     let epoch = ctx.epoch();
     if ctx.view.settings.forced.as_ref().is_none_or(|forced| forced.epoch != epoch) || !ctx.may_swap() {

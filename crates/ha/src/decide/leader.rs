@@ -1,8 +1,8 @@
-//! What a running leader does, in the order in which it becomes due (§4 steps 8 and 9, §6).
+//! The duties of a running leader, in the order in which they become due (§4 steps 8 and 9, §6).
 //!
-//! It serves nobody before w standbys of the newest electorate have flushed this start's first record, the
-//! names are in force, and the next transaction id has been read: the tests `i13_*`. At rest it writes nothing
-//! to the API server (I13, L2).
+//! The leader admits no client until w standbys of the newest electorate have flushed the first WAL record of
+//! this start, `synchronous_standby_names` is in effect, and the next transaction id has been read (I13). In
+//! a steady state it writes nothing to the API server (L2).
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use super::standby::leader_opens_first_until;
 use super::{asynchronous, electorate_change, fencing, forced_promotion, switchover};
 
 /// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
-const MANY: usize = 8;
+const MANY_ELECTORATES: usize = 8;
 
 /// Runs when the record names this life, and its PostgreSQL is out of recovery on the recorded timeline.
 pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) {
@@ -33,12 +33,13 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     }
     ctx.because(Reason::Leading { epoch: ctx.epoch() });
     let count = ctx.record().electorates.len();
-    if count >= MANY {
+    if count >= MANY_ELECTORATES {
         ctx.because(Reason::ManyElectorates { count });
     }
     electorate_change::observe_standbys(ctx, primary);
     if switchover::switch_over(ctx, primary) {
-        // The checkpoint before the stop may take longer than the lease, and clients are served until it ends.
+        // The checkpoint before the stop may take longer than the lease, and clients are served until it
+        // ends.
         asynchronous::renew_lease(ctx, primary);
         return;
     }
@@ -51,9 +52,9 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     electorate_change::change_electorate(ctx, primary);
 }
 
-/// Orders slots and roles for every member that is heard, so that an empty volume can be cloned at once. A slot
-/// for a silent member would only keep WAL. Members that are not needed to open the gate come after the
-/// clients, or a moment later.
+/// Orders slots and roles for every peer that was heard recently, so that an empty volume can be cloned at
+/// once. A slot for a silent member would only retain WAL. Members that are not needed to open the gate wait
+/// until the gate is open, or for a short time at most.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -72,10 +73,11 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     }
 }
 
-/// Sets the names of the newest electorate in the record, so the record is widened before the setting (I9).
+/// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
+/// the setting does (I9).
 ///
-/// Only for a record that this agent has read. An older one from the promise may name an electorate that has
-/// left the record since, and its names would acknowledge commits that no election has to hear of.
+/// This requires a record that this agent has read. An older record from the promise may name an electorate
+/// that has since been removed, and an election could miss the commits that this electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -90,12 +92,11 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Allows other members to rewind to this leader once its epoch is committed (I12).
 ///
 /// Under `block` the electorate keeps members that must rewind before they can flush anything. If the epoch
-/// cannot be committed without them, they may rewind earlier: this risks copies, but otherwise the cluster
-/// would stand still for ever. No commit depends on I12.
+/// cannot be committed without them, they may rewind earlier. This puts their copies at risk, but the cluster
+/// would otherwise be stuck forever. No commit depends on I12.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
-    let since = ctx.memory.epoch_seen.map_or(ctx.now, |(_, at)| at);
-    let due = since.after(ctx.view.settings.shrink_after);
+    let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
     let stuck = ctx.view.settings.when_short == WhenShort::Block && ctx.now >= due;
     if !committed && !stuck {
         ctx.wake_at(due);
@@ -104,7 +105,7 @@ fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         ctx.snapshot.version.is_some() && primary.timeline == ctx.record().timeline && (committed || stuck);
 }
 
-/// Opens the gate and points the write route here, or says what is missing.
+/// Opens the gate and points the write route at this pod, or reports which precondition is missing.
 fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let Some(newest) = ctx.record().current_electorate() else { return };
     let epoch = ctx.epoch();
@@ -144,13 +145,13 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod whose route was taken away does not take it back. It leads for a moment longer
-        // (K3), but each change of the slice delays the next one, which points at the new leader (K4).
+        // A terminating pod does not publish again after its route was removed. It still leads for a moment
+        // (K3), but each change of the slice delays the next one, which will point at the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }
 
-/// Whether `block` forbids to serve, because the electorate has fewer acks than the user asked for.
+/// Whether `block` forbids serving, because the electorate has fewer acks than the user asked for.
 fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let others = settings.electable.iter().filter(|name| **name != ctx.me().name).count();
@@ -159,8 +160,8 @@ fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     settings.when_short == WhenShort::Block && settings.mode == DurabilityMode::Quorum && acks < floor
 }
 
-/// Raises the epoch above every seal, because a member can follow only an epoch that is not below its seal. The
-/// leader itself goes on (§4, after the steps).
+/// Raises the epoch to the highest seal, because a member cannot follow an epoch below its seal. The leader
+/// keeps running (§4 "a seal that came to nothing").
 fn raise_epoch_over_seals(ctx: &mut DecisionContext<'_>) {
     let sealed = ctx
         .fresh_peers()

@@ -1,4 +1,4 @@
-//! The record of a new term: its epoch, its timeline, and who must flush its commits (§4 step 5, I11).
+//! Builds the record of a new term: its epoch, its timeline and its electorate (§4 step 5, I11).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
 use super::votes::{Vote, is_voter};
 
-/// The record of a new term that this member leads from this end of its log. It still has the old electorates.
+/// The record of a new term that this member leads from `end`. It still has the old electorates.
 pub(super) fn next_term(
     ctx: &DecisionContext<'_>,
     standby: &Standby,
@@ -45,7 +45,7 @@ pub(super) fn next_term(
     next
 }
 
-/// A timeline above every other that was ever recorded, reported, planted or replayed (I11, P11).
+/// A timeline above every one that was ever recorded, reported, replayed or given a history file (I11, P11).
 fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, standby: &Standby) -> Timeline {
     if !ctx.holds(Rule::UniqueTimelines) {
         return Timeline(standby.timeline.0 + 1);
@@ -61,9 +61,9 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
     Timeline(highest.0.saturating_add(1))
 }
 
-/// Who must flush the new leader's commits (§4 step 5). Usually the members that are there, so that clients do
-/// not wait for dead ones. With `everybody`, for `block`, all members of the old electorate and as many acks as
-/// before.
+/// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
+/// that clients do not wait for dead ones. With `everybody`, which `block` sets, they are all members of the
+/// old electorate, with at least as many acks as before.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,
@@ -91,9 +91,9 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // A member that must rewind first cannot acknowledge before the epoch is committed (I12). In a switchover the
-        // winner is known before the others have sealed themselves, so a member also counts if it is about to seal and
-        // its log is not longer than the winner's.
+        // A member that must rewind first cannot acknowledge before the epoch is committed (I12). In a
+        // switchover the winner is known before the others have sealed themselves, so a member also counts if
+        // it is about to seal and its log is not longer than the winner's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

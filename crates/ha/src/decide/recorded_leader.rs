@@ -1,9 +1,11 @@
 //! The decisions of the member that the record names as the leader (§4 "every start as primary").
 //!
-//! It starts as a primary only with the proof of a swap that was just won, and with the recorded timeline in
-//! its control file. It raises the epoch by itself only when no older process of its volume can still lead. In
-//! every other case it is a standby, which needs an election and a new timeline.
+//! The member starts as a primary only if it has the fence token of a swap that it has just won, and its
+//! control file shows the recorded timeline. It raises the epoch on its own only if no older process of its
+//! volume can still lead. In every other case it starts as a standby and needs an election and a new
+//! timeline.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::action::{Purpose, RouteAction, ServerAction, StopMode};
@@ -21,14 +23,14 @@ use super::broken_rules::start_without_authority;
 use super::campaign;
 use super::context::{DecisionContext, names_for};
 use super::leader;
-use super::standby::RESTART;
-use super::suspicion::PROMOTION;
+use super::standby::RESTART_INTERVAL;
+use super::suspicion::PROMOTION_TIMEOUT;
 use super::switchover;
 
-/// How long the standbys of a crashed leader have to elect one of them, before it starts again itself.
-const GRACE: Duration = Duration::from_secs(1);
-/// Replaces `GRACE` when enough standbys are sealed already.
-const ELECTION: Duration = Duration::from_secs(3);
+/// How long a crashed leader waits for its standbys to elect a successor before it restarts.
+const CRASH_GRACE: Duration = Duration::from_secs(1);
+/// Replaces `CRASH_GRACE` when enough standbys are already sealed.
+const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
 pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
     let view = ctx.view;
@@ -58,11 +60,12 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Whether this life holds the proof of a won swap for the record's epoch, and may still use it.
+/// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// It may not if it has sealed itself against that epoch since: the answer came late, and its seal report may
-/// count in the next election (I2). Nor may it use a swap of a term that it has led already, such as a renewal:
-/// since its PostgreSQL is gone, it has told the others to elect.
+/// The token is void if the member has sealed itself against that epoch while the response was delayed,
+/// because its seal report may count in the next election (I2). A token from a term that the member has
+/// already led, such as that of a renewal, is void too, because the member told its peers to elect when its
+/// PostgreSQL went down.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -72,9 +75,9 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
-/// Whether the proof of a win may still arrive: a watch can show a won record before the request is answered. If the
-/// member sealed itself meanwhile, it would have to win again. If it released its term, it could still lead in that
-/// term a moment later, beside a successor that relied on the release.
+/// Whether the fence token may still arrive, because a watch can show a won record before the request is
+/// answered. If the member sealed itself meanwhile, it would have to win again. If it released its term, it
+/// could still lead in that term a moment later, beside a successor that relied on the release.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -91,7 +94,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         && view.promise.bootstrap != Bootstrap::Empty;
     if holds_token(ctx) && completed && !view.terminating {
         if asynchronous::lease_is_over(ctx) {
-            // The answer took so long that the primary would have to stop at once.
+            // The response took so long that the primary would have to stop at once.
             raise_epoch(ctx);
         } else {
             start_primary(ctx);
@@ -127,11 +130,11 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         }
         if view.terminating {
             record_clean_stop(ctx, since);
-        } else if now.since(since) >= switchover::BOUND {
+        } else if now.since(since) >= switchover::SWITCHOVER_TIMEOUT {
             ctx.memory.switchover_failed = Some(now);
             raise_epoch(ctx);
         } else {
-            ctx.wake_at(since.after(switchover::BOUND));
+            ctx.wake_at(since.after(switchover::SWITCHOVER_TIMEOUT));
         }
         return;
     }
@@ -139,16 +142,16 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         ctx.wait_for(Awaited::EndOfPod);
         return;
     }
-    // A server that cannot start as a primary would use up an epoch for each try. It starts as a standby, which
-    // needs none.
+    // A server that cannot start as a primary would use up an epoch for each attempt. After a failed start it
+    // therefore starts as a standby, which needs no new epoch.
     if !completed || !ctx.excludes_older_lives() || ctx.memory.start_failed {
         if view.promise.rewinding {
             ctx.wait_for(Awaited::HumanForHalfRewound);
         } else {
-            // The promotion was not finished, or an older process may still run: as a standby, it needs an
-            // election.
+            // The promotion or the last start failed, or an older process may still run. The member must win
+            // an election as a standby.
             ctx.because(Reason::StartingAsStandby);
-            ctx.order_paced(RESTART, ServerAction::StartStandby);
+            ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby);
         }
         return;
     }
@@ -161,25 +164,21 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     }
 }
 
-/// How long the standbys have for an election, by how many are sealed.
+/// How long to wait for the standbys' election, depending on how many of them are sealed.
 fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
     let record = ctx.record();
     if record.current_electorate().is_none_or(|newest| newest.members.is_empty()) {
         return Duration::ZERO;
     }
-    let sealed = ctx
+    let sealed: BTreeSet<MemberId> = ctx
         .fresh_peers()
         .filter(|said| said.sealed_below > record.epoch)
         .map(|said| said.member.clone())
-        .collect::<std::collections::BTreeSet<MemberId>>();
-    if ctx.satisfies_electorates(&sealed, false, &std::collections::BTreeSet::new()) {
-        ELECTION
-    } else {
-        GRACE
-    }
+        .collect();
+    if ctx.satisfies_electorates(&sealed, false, &BTreeSet::new()) { ELECTION_GRACE } else { CRASH_GRACE }
 }
 
-/// Raises the epoch on the same timeline. This log holds everything that was acknowledged (§4).
+/// Raises the epoch on the same timeline. That is safe because this log holds every acknowledged commit (§4).
 fn raise_epoch(ctx: &mut DecisionContext<'_>) {
     let sealed = ctx.fresh_peers().map(|said| said.sealed_below).max().unwrap_or_default();
     let epoch = ctx.epoch().next().max(ctx.view.promise.sealed_below).max(sealed);
@@ -206,12 +205,12 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::StartPrimary { fence, names });
 }
 
-/// Records that this leader has stopped cleanly without a successor, so that a later life may lead wherever its
-/// volume goes.
+/// Records that this leader has stopped cleanly without a successor, so that a later life may lead wherever
+/// its volume goes.
 fn record_clean_stop(ctx: &mut DecisionContext<'_>, since: crate::types::Instant) {
     let said = ctx.record().leader.as_ref().is_none_or(|leader| leader.stopped);
     let alone = ctx.record().current_electorate().is_none_or(|newest| newest.members.is_empty());
-    let due = since.after(if alone { Duration::ZERO } else { ELECTION });
+    let due = since.after(if alone { Duration::ZERO } else { ELECTION_GRACE });
     if said || !ctx.names_this_life() {
         ctx.wait_for(Awaited::EndOfPod);
     } else if ctx.now >= due && ctx.may_swap() {
@@ -239,19 +238,18 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         ctx.wait_for(Awaited::AnsweredSwap);
         return;
     }
-    // A promotion that failed did not begin in PostgreSQL, or PostgreSQL is gone: then there is nothing to wait
-    // for.
+    // Wait only while the promotion is running and making progress. After a failed one, hold a new election.
     if let Some((epoch, at)) = ctx.memory.acting
         && epoch == record.epoch
         && view.promoting
         && let moved_at = view.promotion_moved_at.map_or(at, |moved_at| moved_at.max(at))
-        && now.since(moved_at) < PROMOTION
+        && now.since(moved_at) < PROMOTION_TIMEOUT
     {
-        ctx.wake_at(moved_at.after(PROMOTION));
+        ctx.wake_at(moved_at.after(PROMOTION_TIMEOUT));
         ctx.wait_for(Awaited::Promotion);
         if standby.gate == Gate::Closed && view.route != (Route::Here { epoch }) {
-            // The proxies on the nodes need longer than the rest of the promotion. A client that comes too
-            // early meets the closed gate.
+            // Publish early, because the proxies on the nodes take longer than the rest of the promotion. The
+            // closed gate rejects clients that arrive too soon.
             ctx.order(RouteAction::Publish { epoch });
         }
         return;
@@ -263,7 +261,7 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     campaign::run_campaign(ctx, standby, Some(why));
 }
 
-/// Promotes this standby, once, and only if its log still ends where it won (§4 steps 6 and 7).
+/// Promotes this standby, once, and only if its log still ends where it did at the win (§4 steps 6 and 7).
 fn promote(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     let record = ctx.record();
     if standby.upstream.is_some() || standby.streaming {

@@ -1,7 +1,7 @@
-//! Repairs a data directory that cannot follow the leader: rewinds it, or clones it anew (§4 step 10, I12).
+//! Repairs a data directory that cannot follow the leader, by a rewind or a new clone (§4 step 10, I12).
 //!
-//! Either its log has diverged, or the leader no longer has the WAL that comes next. A copy that may be the
-//! last, or that an election counts on, is never replaced: the tests `s6_*` (S6).
+//! Either its log has diverged, or the leader no longer has the WAL that it needs next. A copy is never
+//! discarded if it may be the last one or if an election depends on it (S6).
 
 use std::time::Duration;
 
@@ -17,19 +17,19 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
-use super::upstream::{RETRY, is_needed, may_follow, serving_leader};
+use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// How long each member waits for the one before it, so that it hears whether that one rewinds.
-const TURN: Duration = Duration::from_secs(2);
+/// The delay between the early rewinds of two members, so that each hears whether the previous one has begun.
+const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
-const PARTED: Duration = Duration::from_secs(3);
-/// After so many failed repairs, the directory is cloned anew.
-const ATTEMPTS: u32 = 5;
+const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
+/// After this many failed repairs, the directory is cloned again.
+const MAX_REPAIR_ATTEMPTS: u32 = 5;
 
-/// Repairs a stopped directory if it needs that. False when it should start as it is.
+/// Repairs a stopped directory if necessary. Returns false if the directory should be started as it is.
 pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -> bool {
     let promise = &ctx.view.promise;
-    let never_consistent = promise.catching_up.is_some() && ctx.memory.attempts >= ATTEMPTS;
+    let never_consistent = promise.catching_up.is_some() && ctx.memory.repair_attempts >= MAX_REPAIR_ATTEMPTS;
     if promise.rewinding || is_orphan(ctx) || never_consistent {
         clone_anew(ctx);
         return true;
@@ -49,45 +49,46 @@ pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -
     true
 }
 
-/// Clones a directory anew that is no usable copy.
+/// Replaces an unusable directory with a new clone, as soon as the leader may be cloned.
 pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     if let Some(from) = clone_source(ctx) {
         order_reclone(ctx, from, true);
     }
 }
 
-/// Counts the starts of a rewound directory while its leader is there. After some that fail, that leader cannot
-/// make it consistent.
+/// Counts the starts of a rewound directory while its leader is serving. Several failed starts mean that this
+/// leader cannot make the directory consistent.
 pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.catching_up.is_some() && serving_leader(ctx).is_some() {
-        ctx.memory.attempts += 1;
+        ctx.memory.repair_attempts += 1;
     }
 }
 
-/// Stops a rewound directory if the leader has removed the WAL that would make it consistent. PostgreSQL would
-/// ask for that WAL for ever. The stopped directory is then cloned anew. Returns whether it was stopped.
+/// Stops a rewound directory if the leader has removed the WAL that would make it consistent. PostgreSQL
+/// would ask for that WAL for ever. The stopped directory is then cloned anew. Returns whether it was
+/// stopped.
 pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
     let needs = ctx.view.promise.catching_up.and(ctx.view.rewound_wal_end);
     let removed = needs.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins);
     let Some((needs, begins)) = removed else { return false };
-    ctx.memory.attempts = ATTEMPTS;
+    ctx.memory.repair_attempts = MAX_REPAIR_ATTEMPTS;
     ctx.because(Reason::WalRemoved { needs, begins });
     ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
     true
 }
 
-/// Whether this copy was rewound to a leader that was replaced before the copy was consistent. It may hold WAL
-/// that the new leader lacks, and nobody can measure that, so it must never stream from the new leader. It is
-/// treated like an unfinished rewind (P12).
+/// Whether this copy was rewound to a leader that was replaced before the copy became consistent. The copy
+/// may hold WAL that the new leader lacks, and there is no way to check, so it must never stream from the new
+/// leader. It is treated like an unfinished rewind (P12).
 fn is_orphan(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.promise.catching_up.is_some_and(|timeline| timeline < ctx.record().timeline)
 }
 
-/// Replaces this copy when the leader has removed the WAL that it needs next. PostgreSQL would ask for that WAL
-/// for ever. True when that is all to do.
+/// Replaces this copy if the leader has removed the WAL that the copy needs next, which PostgreSQL would
+/// request forever. Returns true if the caller must not go on to follow the leader.
 pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     if standby.streaming {
-        (ctx.memory.attempts, ctx.memory.useless_since) = (0, None);
+        (ctx.memory.repair_attempts, ctx.memory.cannot_follow_since) = (0, None);
         return false;
     }
     let Some(begins) = leader_wal_begins(ctx) else { return false };
@@ -106,16 +107,16 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
     true
 }
 
-/// Whether this standby has long replayed WAL that the leader's log lacks. PostgreSQL asks the leader for the
-/// next WAL for ever, and now and then says that it streams. Timeline and position are read one after the
-/// other, so only a lasting difference counts.
+/// Whether this standby has replayed WAL that the leader lacks. PostgreSQL would then request the next WAL
+/// forever, and would report now and then that it is streaming. Timeline and position are not read
+/// atomically, so only a lasting difference counts.
 pub(super) fn has_diverged_for_long(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     let replayed = standby.replayed.map(|lsn| Position { timeline: standby.timeline, lsn });
     if replayed.is_none_or(|replayed| relation(ctx.record(), replayed) != Relation::Diverged) {
-        ctx.memory.parted_since = None;
+        ctx.memory.diverged_since = None;
         return false;
     }
-    let due = ctx.memory.parted_since.get_or_insert(ctx.now).after(PARTED);
+    let due = ctx.memory.diverged_since.get_or_insert(ctx.now).after(DIVERGENCE_DELAY);
     if ctx.now < due {
         ctx.wake_at(due);
     }
@@ -130,7 +131,7 @@ fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
 /// Rewinds or replaces this copy, which holds WAL that the leader's lacks.
 pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     ctx.because(Reason::Diverged { mine });
-    // A rewound directory replays from before the position where the two logs part.
+    // A rewound directory replays from before the fork, so the leader must still have the WAL from there on.
     let parted = agreement(ctx.record(), mine);
     if let Some((needs, begins)) = parted.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins)
     {
@@ -138,8 +139,8 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
         replace_copy(ctx, true);
         return;
     }
-    if ctx.memory.attempts >= ATTEMPTS {
-        ctx.because(Reason::RewindFails { times: ctx.memory.attempts });
+    if ctx.memory.repair_attempts >= MAX_REPAIR_ATTEMPTS {
+        ctx.because(Reason::RewindFails { times: ctx.memory.repair_attempts });
         replace_copy(ctx, true);
         return;
     }
@@ -153,12 +154,12 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
-/// The copy is whole, and an election may count on it. So the leader, which sees that it does not stream, first
-/// removes it from the electorate. Under `block` the leader cannot do that while too few others stream. Then
-/// the driver keeps the old copy until the new one is complete.
+/// The copy is intact, and an election may depend on it. So this member first waits for the leader to remove
+/// it from the electorate for not streaming. Under `block` the leader cannot do that while too few other
+/// standbys stream. In that case the driver keeps the old copy until the new one is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
-    let since = *ctx.memory.useless_since.get_or_insert(ctx.now);
+    let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
     let due = since.after(ctx.view.settings.shrink_after * 3);
     if counted && ctx.now < due {
         ctx.wake_at(due);
@@ -171,15 +172,14 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 
 /// Whether this member may rewind before the epoch is committed.
 ///
-/// First come the members without which it cannot be committed, one after the other, so that a leader that dies
-/// meanwhile costs only one copy. If they do not come either, electable members follow. All hear at the same
-/// moment that they may, so each has a turn of its own.
+/// The members that are needed to commit the epoch go first, one at a time, so that only one copy is lost if
+/// the leader dies meanwhile. If that does not help, other electable members follow. All members get the
+/// permission at the same moment, so each waits for its own time slot.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
-    let turn = TURN.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
-    let since = ctx.memory.epoch_seen.map_or(ctx.now, |(_, at)| at);
-    let due = since.after(settings.shrink_after * if is_needed(ctx) { 1 } else { 3 } + turn);
+    let turn = REWIND_STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
+    let due = ctx.epoch_seen_at().after(settings.shrink_after * if is_needed(ctx) { 1 } else { 3 } + turn);
     if ctx.now < due {
         ctx.wake_at(due);
         return false;
@@ -188,8 +188,8 @@ fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
         && ctx.fresh_peers().all(|said| said.condition != Condition::Cloning)
 }
 
-/// The leader, if its log may be rewound to: its epoch is committed, and its control file shows the timeline
-/// (I12).
+/// Returns the leader if rewinding to it is allowed: its epoch is committed, and its control file shows the
+/// recorded timeline (I12).
 fn rewind_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     let upstream = serving_leader(ctx)?;
     if !ctx.holds(Rule::RewindAfterCommit) {
@@ -210,33 +210,32 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
     match rewind_source(ctx) {
         Some(from) => {
             ctx.because(Reason::Rewinding { leader: from.member.clone() });
-            if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY) {
-                // The next start decides again. If the rewind fails, the promise says so.
+            if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
+                // The next start checks the log again. A failed rewind stays marked in the promise.
                 ctx.memory.repair = None;
-                ctx.memory.attempts += 1;
+                ctx.memory.repair_attempts += 1;
                 ctx.order(ServerAction::Rewind { from });
             } else {
-                ctx.wake_at(ctx.now.after(RETRY));
+                ctx.wake_at(ctx.now.after(RETRY_INTERVAL));
             }
         }
         None => ctx.wait_for(Awaited::CommittedEpoch),
     }
 }
 
-/// The leader, if this directory may be replaced by a clone of it.
+/// Returns the leader if this directory may be replaced with a clone of it.
 ///
-/// Usually a third member must hold the leader's log, too (S6). If none comes, the leader's epoch must be
-/// committed, or impossible to commit without this member: then its log holds everything that was ever
-/// acknowledged. Electorates are safe meanwhile, because this member reports nothing before its new copy is
-/// consistent.
+/// Usually a third member must stream from the leader, too (S6). If none does for a while, the leader's epoch
+/// must be committed, or impossible to commit without this member. The leader's log then holds every commit
+/// that was ever acknowledged. Elections stay safe meanwhile, because this member reports no position until
+/// its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;
     }
     let leader = ctx.record().leader.as_ref().map(LeaderId::member);
     let third = leader.is_some() && ctx.fresh_peers().any(|said| said.streams_from == leader);
-    let since = ctx.memory.epoch_seen.map_or(ctx.now, |(_, at)| at);
-    let due = since.after(ctx.view.settings.shrink_after * 3);
+    let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after * 3);
     let alone = (ctx.record().fence_xid.is_some() || is_needed(ctx)) && ctx.now >= due;
     let fresh = ctx.snapshot.confirmed_at.is_some_and(|at| ctx.now.since(at) <= Duration::from_secs(30));
     if !(third || alone) || !fresh {
@@ -255,12 +254,12 @@ fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
 
 fn order_reclone(ctx: &mut DecisionContext<'_>, from: Upstream, diverged: bool) {
     ctx.because(Reason::Copying { leader: from.member.clone() });
-    if ctx.memory.paced(ServerActionKind::Reclone, ctx.now, RETRY) {
-        // Nothing is known of a new clone yet.
-        (ctx.memory.repair, ctx.memory.useless_since) = (None, None);
-        ctx.memory.attempts = 0;
+    if ctx.memory.paced(ServerActionKind::Reclone, ctx.now, RETRY_INTERVAL) {
+        // Forget the failures of the old copy.
+        (ctx.memory.repair, ctx.memory.cannot_follow_since) = (None, None);
+        ctx.memory.repair_attempts = 0;
         ctx.order(ServerAction::Reclone { from, diverged });
     } else {
-        ctx.wake_at(ctx.now.after(RETRY));
+        ctx.wake_at(ctx.now.after(RETRY_INTERVAL));
     }
 }

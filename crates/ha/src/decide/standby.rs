@@ -1,7 +1,7 @@
-//! What a member does that is not the recorded leader: it clones, starts and follows (§4 step 10, I11, S7).
+//! The decisions of a member that is not the recorded leader: clone, start and follow (§4 step 10, I11, S7).
 //!
-//! It follows only the recorded leader in its recorded life, and only if its own log can continue with the
-//! leader's. `repair.rs` decides about other logs.
+//! A member follows only the recorded life of the recorded leader, and only if its own log has not diverged
+//! from the leader's. `repair.rs` handles diverged logs.
 
 use std::time::Duration;
 
@@ -14,15 +14,14 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
-use super::upstream::{RETRY, is_needed, may_follow, serving_leader};
+use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
-/// Pause between two starts of PostgreSQL.
-pub(super) const RESTART: Duration = Duration::from_secs(1);
+pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// How long members that the new leader does not need wait for it to open its gate.
-const YIELD: Duration = Duration::from_secs(1);
+const GATE_HEAD_START: Duration = Duration::from_secs(1);
 /// How long a terminating standby waits until the leader removes it from the electorate.
-const LEAVE: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
     let view = ctx.view;
@@ -41,7 +40,7 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
         Postgres::Busy { with } => ctx.because(Reason::PostgresBusy { with: with.clone() }),
         Postgres::Starting => {
             if ctx.memory.acting.take().is_some() {
-                // It was started as a primary for a term that has ended.
+                // PostgreSQL was started as a primary for a term that has since ended.
                 ctx.because(Reason::Superseded { epoch: ctx.epoch() });
                 ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
             }
@@ -62,13 +61,14 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Stops a terminating member, after its leader had time to do without it. True when that is all to do.
+/// Stops a terminating member, after giving the leader time to remove it from the electorate. Returns true if
+/// the decision is complete.
 fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     let since = ctx.memory.terminating_since.unwrap_or(ctx.now);
     match &ctx.view.postgres {
         Postgres::Standby(_) | Postgres::Starting => {
-            if is_needed(ctx) && ctx.now.since(since) < LEAVE {
-                ctx.wake_at(since.after(LEAVE));
+            if is_needed(ctx) && ctx.now.since(since) < LEAVE_TIMEOUT {
+                ctx.wake_at(since.after(LEAVE_TIMEOUT));
                 return false;
             }
             ctx.because(Reason::Terminating);
@@ -100,7 +100,7 @@ fn clone_leader(ctx: &mut DecisionContext<'_>) {
     match serving_leader(ctx) {
         Some(from) => {
             ctx.because(Reason::Copying { leader: from.member.clone() });
-            ctx.order_paced(RETRY, ServerAction::Clone { from });
+            ctx.order_paced(RETRY_INTERVAL, ServerAction::Clone { from });
         }
         None => ctx.wait_for(Awaited::LeaderToCopy),
     }
@@ -109,9 +109,9 @@ fn clone_leader(ctx: &mut DecisionContext<'_>) {
 fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     ctx.memory.acting = None;
     if ctx.view.promise.bootstrap == Bootstrap::Unrecorded {
-        // Another member was recorded first. This directory has never served anybody.
+        // Another member was recorded first. This directory has never served a client.
         ctx.because(Reason::NeverRecorded);
-        ctx.order_paced(RETRY, ServerAction::WipeUnrecorded);
+        ctx.order_paced(RETRY_INTERVAL, ServerAction::WipeUnrecorded);
         return;
     }
     if repair::repair_stopped(ctx, stopped) {
@@ -122,17 +122,17 @@ fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     }
     ctx.because(Reason::StartingAsStandby);
     repair::count_start(ctx);
-    ctx.order_paced(RESTART, ServerAction::StartStandby);
+    ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby);
 }
 
-/// Until when everything waits that is not needed to open the new leader's gate.
+/// The time until which work is postponed if the new leader does not need it to open its gate.
 pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
-    ctx.memory.epoch_seen.map_or(ctx.now, |(_, at)| at).after(YIELD)
+    ctx.epoch_seen_at().after(GATE_HEAD_START)
 }
 
-/// Whether this member waits for the new leader to open its gate. Starting and recovering load a disk and
-/// processors that the leader and its clients may share. If commits are safe enough without this member, it
-/// comes back a moment later, else once the epoch is committed.
+/// Whether this member delays its start in favor of a new leader. Startup and recovery load disks and CPUs
+/// that the leader and its clients may share. A member of the electorate never waits, and other members wait
+/// briefly. If the leader has fewer acks than the user wants, the wait ends once the epoch is committed.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -147,16 +147,15 @@ fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Stops a rewound directory that is not consistent yet when its leader was replaced, so that it is started
-/// anew or repaired. It cannot be told of another leader while it runs. It gets some time first, because it may
-/// have everything that it needs already.
+/// Stops a rewound directory whose leader was replaced before the directory became consistent, so that it is
+/// restarted or repaired. Such a server cannot be pointed at another leader while it runs. It gets some time
+/// first, because it may already have all the WAL that it needs.
 fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     let promise = &ctx.view.promise;
     if promise.catching_up.is_none() || promise.last_epoch >= ctx.epoch() {
         return;
     }
-    let since = ctx.memory.epoch_seen.map_or(ctx.now, |(_, at)| at);
-    let due = since.after(ctx.view.settings.shrink_after * 3);
+    let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after * 3);
     if ctx.now < due {
         ctx.wake_at(due);
         return;
@@ -165,8 +164,8 @@ fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
 }
 
-/// Follows the leader if this log can continue with the leader's. Otherwise ends the stream, finds the end of
-/// the log, and repairs it.
+/// Follows the leader unless this log has diverged. Otherwise ends the stream, finds the end of the log, and
+/// repairs the directory.
 fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     if !may_follow(ctx) {
         return;
@@ -220,7 +219,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     match relation(record, end) {
         Relation::InLine => follow_upstream(ctx, upstream),
         Relation::Ahead => ctx.wait_for(Awaited::RecordOfTimeline),
-        // If it stopped now, it would have to replay everything again before the rewind.
+        // If the server stopped now, it would have to replay everything again before the rewind.
         Relation::Diverged if standby.has_backlog() => ctx.wait_for(Awaited::Recovery),
         Relation::Diverged => repair::repair_diverged(ctx, end),
     }

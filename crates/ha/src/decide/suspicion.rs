@@ -1,8 +1,9 @@
-//! Whether this member suspects the recorded leader, and whether enough others do (§4 steps 1 and 2).
+//! Decides whether this member suspects the recorded leader, and whether enough peers do (§4 steps 1 and 2).
 //!
-//! A suspicion promises nothing. It is announced, and withdrawn with the next sign of life. A member seals
-//! itself only when the members that suspect the leader or are sealed could satisfy every electorate. So a
-//! member that is cut off alone never disturbs a healthy cluster: `a_lonely_suspicion_seals_nothing`.
+//! A suspicion is not binding: the member announces it and withdraws it at the leader's next sign of life. A
+//! member seals itself only when the members that suspect the leader or are sealed could satisfy every
+//! electorate. So a single isolated member does not disturb a healthy cluster (test
+//! `a_lonely_suspicion_seals_nothing`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,18 +17,19 @@ use crate::view::Postgres;
 
 use super::context::DecisionContext;
 
-/// How long a leader that is heard may take for a switchover or a promotion. A promotion that replays a lot of
-/// WAL may take longer, but may not stand still for so long.
-pub(super) const PROMOTION: Duration = Duration::from_secs(10);
+/// How long a live leader may take for a switchover or a promotion. A promotion that replays a lot of WAL may
+/// take longer, as long as it never stalls for this long.
+pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why this member suspects the recorded leader. None if it does not. Also remembers signs of life.
+/// Returns why this member suspects the recorded leader, if it does. Also remembers the leader's signs of
+/// life.
 pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     let (record, now) = (ctx.record(), ctx.now);
     let leader = record.leader.as_ref()?;
     if let Some(peer) = ctx.leader_peer() {
         let said = &peer.announcement;
         let current = said.record_epoch >= record.epoch;
-        // A later life knows this record, so the recorded life has ended.
+        // The leader has released its term, or a later life of it is running, so the recorded life has ended.
         if current && (said.released || said.boot != leader.boot) && ctx.is_fresh(peer) {
             return Some(Reason::LeaderReleased);
         }
@@ -35,13 +37,13 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
             return Some(Reason::LeaderSilent { millis: millis(now.since(peer.heard_at)) });
         }
         let excused =
-            |since: Option<crate::types::Instant>| since.is_some_and(|at| now.since(at) < PROMOTION);
+            |since: Option<crate::types::Instant>| since.is_some_and(|at| now.since(at) < PROMOTION_TIMEOUT);
         let at_work = excused(ctx.memory.epoch_seen.map(|(_, at)| at))
             || (record.handover.is_some() && excused(ctx.memory.switchover_since))
-            || said.promotion_moved_at.is_some_and(|at| said.sent_at.since(at) < PROMOTION);
+            || said.promotion_moved_at.is_some_and(|at| said.sent_at.since(at) < PROMOTION_TIMEOUT);
         let leads = said.leads.is_some_and(|epoch| epoch >= record.epoch);
         if said.boot == leader.boot && current && (leads || at_work) {
-            ctx.memory.leader_at = ctx.memory.leader_at.max(Some(peer.heard_at));
+            ctx.memory.leader_alive_at = ctx.memory.leader_alive_at.max(Some(peer.heard_at));
         }
     }
     if let Postgres::Standby(standby) = &ctx.view.postgres {
@@ -50,12 +52,12 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
             .as_ref()
             .is_some_and(|upstream| upstream.member == leader.member() && upstream.boot == leader.boot);
         if from_leader && standby.streaming {
-            ctx.memory.leader_at = ctx.memory.leader_at.max(standby.received_at);
+            ctx.memory.leader_alive_at = ctx.memory.leader_alive_at.max(standby.received_at);
         } else if from_leader && switches_over_to_successor(record) {
             return Some(Reason::LeaderReleased);
         }
     }
-    let heard = ctx.memory.leader_at.unwrap_or(now);
+    let heard = ctx.memory.leader_alive_at.unwrap_or(now);
     let silence = now.since(heard);
     if silence >= ctx.view.settings.detection {
         return Some(Reason::LeaderSilent { millis: millis(silence) });
@@ -64,15 +66,15 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     None
 }
 
-/// Whether the leader has named a successor and stops. Its last record ends the stream. A standby whose stream
-/// ended need not wait until every process of the leader is gone, which takes a tenth of a second. If the
-/// stream broke for another reason, the switchover is under way all the same.
+/// Whether the leader has named a successor and is about to stop. A standby whose stream then ends need not
+/// wait another tenth of a second for all processes of the leader to exit. If the stream broke for another
+/// reason, the switchover is under way anyway.
 fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }
 
-/// Whether the members that suspect this epoch's leader or are sealed above it, this one included, could win an
-/// election.
+/// Whether the members that suspect this epoch's leader or are sealed above it, this one included, could win
+/// an election.
 pub(super) fn is_shared(ctx: &DecisionContext<'_>, epoch: Epoch) -> bool {
     if !ctx.holds(Rule::PreVote) {
         return true;
@@ -86,8 +88,8 @@ pub(super) fn is_shared(ctx: &DecisionContext<'_>, epoch: Epoch) -> bool {
     }
     for said in ctx.fresh_peers() {
         if said.suspects == Some(epoch) || said.sealed_below > epoch {
-            let vouched = said.released && said.record_epoch >= epoch;
-            leader_counts |= ctx.record().names(&said.member) && (vouched || Some(said.boot) == leader_boot);
+            let released = said.released && said.record_epoch >= epoch;
+            leader_counts |= ctx.record().names(&said.member) && (released || Some(said.boot) == leader_boot);
             if said.older_life {
                 doubtful.insert(said.member.clone());
             }

@@ -1,12 +1,12 @@
-//! A planned change of leader, and the end of the leader's pod (§4 "planned switchover", K3, K16).
+//! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. That report alone satisfies its electorates, so one standby that holds everything wins
-//! at once. Naming the successor beforehand lets it prepare while the leader stops, and the others let it go
-//! first.
+//! shutdown checkpoint. That report alone satisfies the leader's electorates, so a single standby with the
+//! complete log wins at once. Because the successor is named in advance, it can prepare while the leader
+//! stops, and the other standbys let it go first.
 //!
-//! Without a possible successor, no leader stops because a user asks for it. The leader of a terminating pod
-//! stops anyway.
+//! A leader does not stop for a requested switchover until a successor is available. The leader of a
+//! terminating pod stops regardless.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,23 +20,22 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// How long the successor may take before the old leader leads on.
-pub(super) const BOUND: Duration = Duration::from_secs(10);
-/// Pause after a switchover that failed.
-const AGAIN: Duration = Duration::from_secs(30);
-/// How far behind the successor may be when the stop begins. The stop sends it the rest.
-const NEAR: u64 = 16 << 20;
+/// How long the successor may take before the old leader resumes.
+pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
+/// How far behind the successor may be when the shutdown begins. The shutdown sends it the rest.
+const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
 
-/// The successor: of the members that could take over at once, the one that the user prefers. In quorum mode it
-/// must be in the electorate. The stop sends it the WAL that it lacks.
+/// Chooses the member that the user prefers among those that could take over at once. In quorum mode the
+/// successor must be in the electorate.
 ///
-/// Clients would wait while the successor replays a backlog, so no switchover begins with such a member unless the
-/// leader terminates.
+/// Clients would wait while the successor replays a backlog, so no switchover begins with such a member
+/// unless the leader's pod is terminating.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;
     let is_decided = ctx.view.terminating || ctx.record().handover.is_some();
-    let is_near = |at: Lsn| primary.flushed.0.saturating_sub(at.0) <= NEAR;
+    let is_near = |at: Lsn| primary.flushed.0.saturating_sub(at.0) <= MAX_SUCCESSOR_LAG;
     let has_backlog = |member: &MemberId| {
         let replayed = primary.walsenders.get(&member.incarnation).and_then(|sender| sender.replayed);
         replayed.is_some_and(|at| !is_near(at))
@@ -60,7 +59,7 @@ fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<Member
         .map(|(_, name)| name.clone())
 }
 
-/// Switches over when that is wanted and possible. True when nothing else is left to do.
+/// Advances a switchover if one is wanted and possible. Returns true if the leader is stopping.
 pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
     let view = ctx.view;
     let terminating = view.terminating;
@@ -70,7 +69,9 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
         return false;
     }
     let (now, failed) = (ctx.now, ctx.memory.switchover_failed);
-    if !terminating && let Some(again) = failed.map(|at| at.after(AGAIN)).filter(|again| now < *again) {
+    if !terminating
+        && let Some(again) = failed.map(|at| at.after(SWITCHOVER_BACKOFF)).filter(|again| now < *again)
+    {
         ctx.wait_for(Awaited::NextSwitchover);
         ctx.wake_at(again);
         if announced {
@@ -80,7 +81,7 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
     }
     let to = ctx.record().handover.as_ref().and_then(|handover| handover.to.as_ref());
     if !terminating && to == Some(&ctx.me().name) {
-        // This member leads already.
+        // The named successor is already the leader.
         cancel_switchover(ctx);
         return false;
     }
@@ -92,11 +93,11 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
         return true;
     }
     if announced {
-        if now.since(since) >= BOUND {
+        if now.since(since) >= SWITCHOVER_TIMEOUT {
             ctx.memory.switchover_failed = Some(now);
             cancel_switchover(ctx);
         } else {
-            ctx.wake_at(since.after(BOUND));
+            ctx.wake_at(since.after(SWITCHOVER_TIMEOUT));
             ctx.wait_for(Awaited::Successor);
         }
         return false;
@@ -106,7 +107,7 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
             ctx.because(Reason::HandingOver);
             let next = Record { handover: Some(Handover { to: successor }), ..ctx.record().clone() };
             ctx.swap(next, Purpose::Handover);
-        } else if terminating && now.since(since) >= BOUND {
+        } else if terminating && now.since(since) >= SWITCHOVER_TIMEOUT {
             ctx.because(Reason::Terminating);
             ctx.order(ServerAction::Stop { mode: StopMode::Fast });
             return true;
@@ -116,13 +117,13 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
     if terminating {
         let nobody = view.settings.electable.iter().all(|name| *name == ctx.me().name)
             || ctx.fresh_peers().all(|said| said.terminating);
-        if nobody || now.since(since) >= BOUND {
+        if nobody || now.since(since) >= SWITCHOVER_TIMEOUT {
             ctx.because(Reason::Terminating);
             ctx.order(RouteAction::Retract);
             ctx.order(ServerAction::Stop { mode: StopMode::Fast });
             return true;
         }
-        ctx.wake_at(since.after(BOUND));
+        ctx.wake_at(since.after(SWITCHOVER_TIMEOUT));
     }
     ctx.wait_for(Awaited::Successor);
     false

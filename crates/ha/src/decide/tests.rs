@@ -1,4 +1,15 @@
-//! One test per rule, on a cluster of three: `pg-0` led epoch 1, `pg-1` and `pg-2` flush for it.
+//! Tests of `decide`, one per rule. The cluster has three members: `pg-0` leads epoch 1, and `pg-1` and
+//! `pg-2` are its electorate.
+
+mod attach;
+mod fence_token;
+mod fixtures;
+mod lease;
+mod repair;
+mod requests;
+mod switchover;
+mod unfinished_rewind;
+mod unresponsive_server;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,207 +32,7 @@ use crate::view::{
 };
 use crate::wait_reasons::Awaited;
 
-const NOW: Instant = Instant(1_000_000_000_000);
-
-fn id(n: u64) -> MemberId {
-    MemberId { name: MemberName(format!("pg-{n}")), incarnation: Incarnation(n) }
-}
-
-fn life(n: u64) -> LeaderId {
-    LeaderId {
-        name: id(n).name,
-        pod_uid: format!("uid-{n}"),
-        boot: Boot(n),
-        incarnation: Incarnation(n),
-        node: format!("node-{n}"),
-        stopped: false,
-    }
-}
-
-fn at(timeline: u32, lsn: u64) -> Position {
-    Position { timeline: Timeline(timeline), lsn: Lsn(lsn) }
-}
-
-fn electorate(leader: u64, members: &[u64], acks: u32) -> Electorate {
-    Electorate::new(id(leader), members.iter().map(|n| id(*n)).collect(), acks)
-}
-
-fn record() -> Record {
-    let mut record = Record {
-        phase: Phase::Running,
-        epoch: Epoch(1),
-        leader: Some(life(0)),
-        timeline: Timeline(1),
-        electorates: vec![electorate(0, &[1, 2], 1)],
-        fence_xid: Some(3),
-        ..Record::uninitialised("cluster")
-    };
-    record.remember_term(None);
-    record
-}
-
-fn known(record: Record) -> RecordView {
-    RecordView::Known {
-        record: Box::new(record),
-        version: Version("7".into()),
-        lease_uid: "lease".into(),
-        confirmed_at: NOW,
-        changed_at: NOW,
-    }
-}
-
-fn view(n: u64, record: Record, postgres: Postgres) -> View {
-    let promise = Promise { bootstrap: Bootstrap::Member, ..Promise::new(Incarnation(n), "cluster") };
-    View {
-        member: id(n),
-        pod_uid: format!("uid-{n}"),
-        boot: Boot(n),
-        node: format!("node-{n}"),
-        holds_volume_lock: true,
-        terminating: false,
-        settings: Settings::new((0..3).map(|n| id(n).name)),
-        record: known(record),
-        promise,
-        postgres,
-        peers: BTreeMap::new(),
-        route: Route::Elsewhere,
-        swapping: false,
-        promoting: false,
-        promotion_moved_at: None,
-        rewound_wal_end: None,
-    }
-}
-
-#[test]
-fn what_is_kept_of_a_lost_record_is_said_only_by_who_misses_it_and_writes_nothing() {
-    let write = |generation| Record { generation, ..record() };
-    let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
-    let memory = |seen| Memory { record: seen, ..Memory::default() };
-    assert_eq!(kept(&memory(None), &view), None, "the record is there");
-    view.record = RecordView::Unknown { why: "no answer".into() };
-    assert_eq!(kept(&memory(None), &view), None, "nobody knows whether it is");
-    view.record = RecordView::Missing;
-    let said = kept(&memory(None), &view).map(|kept| (kept.member, kept.boot, kept.record));
-    assert_eq!(said, Some((id(1), Boot(1), None)), "it has never seen one");
-    view.promise.last_record = Some(write(4));
-    let newest = |seen, view: &View| kept(&memory(seen), view).and_then(|kept| kept.record);
-    assert_eq!(newest(None, &view), Some(write(4)));
-    assert_eq!(newest(Some(write(3)), &view), Some(write(4)), "its volume knows better");
-    assert_eq!(newest(Some(write(5)), &view), Some(write(5)), "its memory does");
-    let mut winner = memory(Some(write(5)));
-    winner.wrote(&write(6));
-    assert_eq!(newest(winner.record, &view), Some(write(6)), "gone before it could be read");
-    view.swapping = true;
-    assert_eq!(kept(&memory(None), &view), None, "it may learn what it has written");
-}
-
-fn said(n: u64) -> Announcement {
-    Announcement {
-        member: id(n),
-        pod_uid: format!("uid-{n}"),
-        boot: Boot(n),
-        address: format!("10.0.0.{n}"),
-        sent_at: Instant(1),
-        record_epoch: Epoch(1),
-        record_generation: 0,
-        condition: Condition::Standby,
-        leads: None,
-        promotes: None,
-        promotion_moved_at: None,
-        backlog: false,
-        timeline: Some(Timeline(1)),
-        sealed_below: Epoch(0),
-        report: None,
-        suspects: None,
-        released: false,
-        terminating: false,
-        streams_from: None,
-        flushed: None,
-        rewind_source: false,
-        wal_begins: None,
-        parameters_refused: None,
-        pending_restart: None,
-        observed_generation: None,
-        version: None,
-        certificates: None,
-        older_life: false,
-        echoes: BTreeMap::new(),
-    }
-}
-
-fn hear(view: &mut View, said: Announcement) {
-    let peer = Peer { announcement: said, heard_at: NOW, confirmed_at: Some(NOW), refused: false };
-    view.peers.insert(peer.announcement.member.name.clone(), peer);
-}
-
-fn standby(end: Option<Position>, upstream: Option<Upstream>) -> Postgres {
-    Postgres::Standby(Standby {
-        timeline: end.map_or(Timeline(1), |end| end.timeline),
-        streaming: upstream.is_some(),
-        upstream,
-        received: None,
-        received_at: None,
-        replayed: None,
-        end,
-        gate: Gate::Open,
-        answers: true,
-    })
-}
-
-fn upstream(n: u64, epoch: u64) -> Upstream {
-    Upstream { member: id(n), boot: Boot(n), address: format!("10.0.0.{n}"), epoch: Epoch(epoch) }
-}
-
-fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Primary {
-    let sender = |at: u64| Walsender { streaming: true, flushed: Some(Lsn(at)), replayed: None };
-    Primary {
-        timeline: Timeline(1),
-        control_timeline: Timeline(1),
-        gate,
-        names: Names::Quorum { members: names.iter().map(|n| Incarnation(*n)).collect(), acks: 1 },
-        flushed: Lsn(100),
-        first_record: Lsn(100),
-        fence_xid: Some(3),
-        walsenders: flushed.iter().map(|(n, at)| (Incarnation(*n), sender(*at))).collect(),
-        prepared: BTreeSet::from([Incarnation(1), Incarnation(2)]),
-        provisioned: true,
-        wal_begins: None,
-    }
-}
-
-/// A sealed standby `pg-1` that suspects, at this position, with this report of `pg-2`'s.
-fn candidate(record: Record, mine: Position, other: Option<(Epoch, Position)>) -> View {
-    let mut view = view(1, record, standby(Some(mine), None));
-    view.promise.sealed_below = Epoch(2);
-    if let Some((sealed_below, position)) = other {
-        hear(
-            &mut view,
-            Announcement {
-                sealed_below,
-                report: Some(SealReport { sealed_below, position }),
-                suspects: Some(Epoch(1)),
-                ..said(2)
-            },
-        );
-    }
-    view
-}
-
-/// Decides when the leader has been silent for long.
-fn decide_late(view: &View) -> Decision {
-    let mut memory = Memory::default();
-    let mut early = view.clone();
-    early.peers.clear();
-    let _ = decide(&mut memory, &early, Instant(NOW.0 - 10_000_000_000));
-    decide(&mut memory, view, NOW)
-}
-
-fn swap(decision: &Decision) -> Option<&Swap> {
-    decision.actions.iter().find_map(|action| match action {
-        Action::Swap(swap) => Some(swap),
-        _ => None,
-    })
-}
+use fixtures::*;
 
 #[test]
 fn i4_every_electorate_must_be_satisfied() {
@@ -245,7 +56,7 @@ fn i4_only_seals_above_the_epoch_count() {
 }
 
 #[test]
-fn i5_nobody_wins_below_those_it_needs() {
+fn i5_a_candidate_cannot_win_with_seals_of_longer_logs() {
     for (mine, other, wins) in
         [(at(1, 50), at(1, 51), false), (at(1, 51), at(1, 50), true), (at(1, 90), at(2, 10), false)]
     {
@@ -273,17 +84,17 @@ fn a_lonely_suspicion_seals_nothing() {
     let decision = decide_late(&view);
     assert_eq!(decision.suspects, Some(Epoch(1)));
     assert!(decision.because.contains(&Reason::SuspicionNotShared { epoch: Epoch(2) }));
-    hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..said(2) });
+    hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..sent_by(2) });
     assert_eq!(decide_late(&view).actions, [Action::Server(ServerAction::Seal { below: Epoch(2) })]);
 }
 
 #[test]
 fn a_leader_that_is_heard_is_not_suspected() {
     let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
-    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..said(0) });
+    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
     let decision = decide_late(&view);
     assert_eq!((decision.suspects, decision.actions), (None, vec![]));
-    hear(&mut view, Announcement { released: true, ..said(0) });
+    hear(&mut view, Announcement { released: true, ..sent_by(0) });
     assert_eq!(decide_late(&view).suspects, Some(Epoch(1)));
 }
 
@@ -310,15 +121,15 @@ fn i12_nobody_rewinds_before_the_leader_allows_it() {
     record.remember_term(Some(Timeline(1)));
     for (end, allowed, expected) in [
         (at(1, 40), false, Action::Server(ServerAction::Follow { upstream: upstream(0, 2) })),
-        (at(1, 41), true, Action::Server(ServerAction::Stop { mode: StopMode::Fast })),
+        (at(1, 41), true, STOP_FAST),
     ] {
         let mut view = view(2, record.clone(), standby(Some(end), None));
-        let leader = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..said(0) };
+        let leader = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..sent_by(0) };
         hear(&mut view, leader.clone());
-        let decision = decide(&mut Memory::default(), &view, NOW);
+        let decision = first_decision(&view);
         assert_eq!(decision.actions.is_empty(), allowed, "{end}");
         hear(&mut view, Announcement { rewind_source: true, ..leader });
-        assert_eq!(decide(&mut Memory::default(), &view, NOW).actions, [expected]);
+        assert_eq!(first_decision(&view).actions, [expected]);
     }
 }
 
@@ -327,7 +138,7 @@ fn i12_before_the_epoch_is_committed_each_has_its_turn_to_rewind() {
     let mut record = Record { epoch: Epoch(2), timeline: Timeline(2), fence_xid: None, ..record() };
     record.fork_lsn = Some(Lsn(40));
     record.remember_term(Some(Timeline(1)));
-    let leader = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..said(0) };
+    let leader = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..sent_by(0) };
     let begins = |n| {
         let mut memory = Memory::default();
         let mut view = view(n, record.clone(), standby(Some(at(1, 41)), None));
@@ -336,9 +147,7 @@ fn i12_before_the_epoch_is_committed_each_has_its_turn_to_rewind() {
             let said = Announcement { rewind_source: true, ..leader.clone() };
             let heard = Peer { announcement: said, heard_at: now, confirmed_at: None, refused: false };
             view.peers.insert(id(0).name, heard);
-            decide(&mut memory, &view, now)
-                .actions
-                .contains(&Action::Server(ServerAction::Stop { mode: StopMode::Fast }))
+            decide(&mut memory, &view, now).actions.contains(&STOP_FAST)
         })
     };
     let (first, second) = (begins(1), begins(2));
@@ -348,8 +157,8 @@ fn i12_before_the_epoch_is_committed_each_has_its_turn_to_rewind() {
 #[test]
 fn i13_the_gate_opens_only_after_w_flushed_the_first_record() {
     for (flushed, opens) in [(99, false), (100, true)] {
-        let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, flushed), (2, 0)], Gate::Closed)));
-        let decision = decide(&mut Memory::default(), &view(0, record(), postgres), NOW);
+        let postgres = running_primary(&[(1, flushed), (2, 0)], Gate::Closed);
+        let decision = first_decision(&view(0, record(), postgres));
         assert_eq!(decision.actions.contains(&Action::Server(ServerAction::OpenGate)), opens);
         assert_eq!(
             decision.actions.contains(&Action::Route(RouteAction::Publish { epoch: Epoch(1) })),
@@ -359,12 +168,12 @@ fn i13_the_gate_opens_only_after_w_flushed_the_first_record() {
 }
 
 #[test]
-fn k3_whoever_leaves_does_not_point_clients_at_itself_again() {
+fn k3_a_terminating_leader_does_not_publish_its_route_again() {
     let mut memory = Memory::default();
     let mut publishes = |terminating, route| {
-        let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
+        let postgres = running_primary(&[(1, 100), (2, 100)], Gate::Open);
         let mut view = View { terminating, route, ..view(0, record(), postgres) };
-        let heard = Peer { announcement: said(1), heard_at: NOW, confirmed_at: None, refused: false };
+        let heard = Peer { announcement: sent_by(1), heard_at: NOW, confirmed_at: None, refused: false };
         view.peers.insert(id(1).name, heard);
         decide(&mut memory, &view, NOW)
             .actions
@@ -378,77 +187,68 @@ fn k3_whoever_leaves_does_not_point_clients_at_itself_again() {
 
 #[test]
 fn i10_a_volume_that_went_to_another_member_counts_once() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Closed)));
+    let postgres = running_primary(&[(1, 100)], Gate::Closed);
     let mut record = record();
     let moved = MemberId { name: id(2).name, ..id(1) };
     record.electorates = vec![Electorate::new(id(0), [id(1), moved, id(2)].into(), 2)];
-    let decision = decide(&mut Memory::default(), &view(0, record, postgres), NOW);
+    let decision = first_decision(&view(0, record, postgres));
     assert!(decision.because.contains(&Reason::WaitingForQuorumFlush { flushed: 1, acks: 2 }));
 }
 
 #[test]
 fn i9_names_follow_only_a_record_that_was_read() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100)], Gate::Open);
     let mut kept = record();
     kept.electorates = vec![electorate(0, &[], 0)];
     let mut view = view(0, kept.clone(), postgres);
     let alone = Action::Server(ServerAction::SetNames { names: Names::Alone });
-    assert!(decide(&mut Memory::default(), &view, NOW).actions.contains(&alone));
+    assert!(first_decision(&view).actions.contains(&alone));
     view.record = RecordView::Unknown { why: "no answer".into() };
     view.promise.last_record = Some(kept);
-    assert!(!decide(&mut Memory::default(), &view, NOW).actions.contains(&alone));
+    assert!(!first_decision(&view).actions.contains(&alone));
 }
 
 #[test]
 fn i14_a_leader_without_confirmations_stops_itself_at_once() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100)], Gate::Open);
     let mut view = view(0, record(), postgres);
     let mut memory = Memory::default();
     let later = NOW.after(Duration::from_secs(4));
     let _ = decide(&mut memory, &view, NOW);
-    hear(&mut view, said(1));
+    hear(&mut view, sent_by(1));
     for (sealed, confirmed_at, stops) in
         [(Epoch(0), Some(NOW), true), (Epoch(2), Some(later), true), (Epoch(1), Some(later), false)]
     {
-        let peer = view.peers.get_mut(&id(1).name).expect("heard");
+        let peer = peer_mut(&mut view, 1);
         peer.announcement.sealed_below = sealed;
         peer.confirmed_at = confirmed_at;
-        let stop = Action::Server(ServerAction::Stop { mode: StopMode::Immediate });
-        assert_eq!(decide(&mut memory.clone(), &view, later).actions.contains(&stop), stops);
+        assert_eq!(decide(&mut memory.clone(), &view, later).actions.contains(&STOP_IMMEDIATE), stops);
     }
 }
 
 #[test]
 fn i15_a_superseded_primary_stops_at_once() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100)], Gate::Open);
     let mut other = record();
     other.leader = Some(life(1));
     let mut later_life = record();
     later_life.leader = Some(LeaderId { boot: Boot(99), ..life(0) });
     for superseding in [other, later_life] {
-        let decision = decide(&mut Memory::default(), &view(0, superseding, postgres.clone()), NOW);
-        assert_eq!(decision.actions, [Action::Server(ServerAction::Stop { mode: StopMode::Immediate })]);
+        let decision = first_decision(&view(0, superseding, postgres.clone()));
+        assert_eq!(decision.actions, [STOP_IMMEDIATE]);
     }
 }
 
 #[test]
 fn every_start_without_a_proof_is_as_a_standby_or_after_a_swap() {
-    let stopped = |timeline| {
-        Postgres::Stopped(Stopped {
-            timeline: Timeline(timeline),
-            was_standby: false,
-            clean: false,
-            end: None,
-        })
-    };
     let mut recorded = record();
     recorded.timeline = Timeline(2);
-    // Half-done: the control file still shows the old timeline.
-    let decision = decide(&mut Memory::default(), &view(0, recorded.clone(), stopped(1)), NOW);
-    assert_eq!(decision.actions, [Action::Server(ServerAction::StartStandby)]);
-    // Complete: a swap first, the proof next, then the start.
+    // The promotion is unfinished: the control file still shows the old timeline.
+    let decision = first_decision(&view(0, recorded.clone(), crashed_primary(1)));
+    assert_eq!(decision.actions, [START_STANDBY]);
+    // After a finished promotion, the member swaps first and starts once it has the token.
     let mut memory = Memory::default();
-    let view = view(0, recorded, stopped(2));
+    let view = view(0, recorded, crashed_primary(2));
     assert_eq!(decide(&mut memory, &view, NOW).actions, []);
     let decision = decide(&mut memory, &view, NOW.after(Duration::from_secs(2)));
     let swap = swap(&decision).expect("leads on").clone();
@@ -471,7 +271,7 @@ fn every_start_without_a_proof_is_as_a_standby_or_after_a_swap() {
 }
 
 #[test]
-fn a_stopped_member_lets_a_leader_that_needs_it_not_open_first() {
+fn a_stopped_member_outside_the_electorate_delays_its_start_for_a_new_leader() {
     let stopped =
         Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: true, clean: false, end: None });
     let cases = [
@@ -489,27 +289,18 @@ fn a_stopped_member_lets_a_leader_that_needs_it_not_open_first() {
         let view = view(2, record, stopped.clone());
         let mut memory = Memory::default();
         let decision = decide(&mut memory, &view, NOW);
-        assert_eq!(
-            decision.actions.contains(&Action::Server(ServerAction::StartStandby)),
-            at_once,
-            "{others:?} {open}"
-        );
+        assert_eq!(decision.actions.contains(&START_STANDBY), at_once, "{others:?} {open}");
         let due = decision.wake_at.unwrap_or(NOW);
         assert_eq!(at_once, due == NOW, "it looks again");
         if !at_once {
-            assert_eq!(
-                decide(&mut memory, &view, due).actions,
-                [Action::Server(ServerAction::StartStandby)],
-                "and waits no longer"
-            );
+            assert_eq!(decide(&mut memory, &view, due).actions, [START_STANDBY], "and waits no longer");
         }
     }
 }
 
 #[test]
 fn a_new_life_leads_on_only_where_the_lock_excludes_the_old_one() {
-    let stopped =
-        Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: false, clean: false, end: None });
+    let stopped = crashed_primary(1);
     for (node, lock, said_stopped, leads_on) in [
         ("node-0", true, false, true),
         ("node-0", false, false, false),
@@ -541,27 +332,20 @@ fn k15_only_an_empty_volume_under_an_uninitialised_record_is_initialised() {
     let stopped =
         Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: false, clean: true, end: None });
     let member = view(0, Record::uninitialised("cluster"), stopped.clone());
-    assert_eq!(
-        decide(&mut Memory::default(), &member, NOW).actions,
-        [],
-        "data of a member is never taken for new"
-    );
+    assert_eq!(first_decision(&member).actions, [], "data of a member is never taken for new");
     let mut made = view(0, Record::uninitialised("cluster"), stopped.clone());
     made.promise.bootstrap = Bootstrap::Unrecorded;
     assert_eq!(
-        decide(&mut Memory::default(), &made, NOW).actions,
+        first_decision(&made).actions,
         [Action::Server(ServerAction::Initialise)],
         "PostgreSQL has never started on it: it is made anew, with what is asked for now"
     );
     made.promise.system_identifier = Some(7);
-    let first = decide(&mut Memory::default(), &made, NOW);
+    let first = first_decision(&made);
     assert_eq!(swap(&first).map(|first| first.purpose), Some(Purpose::Bootstrap));
     let mut loser = view(2, record(), stopped);
     loser.promise.bootstrap = Bootstrap::Unrecorded;
-    assert_eq!(
-        decide(&mut Memory::default(), &loser, NOW).actions,
-        [Action::Server(ServerAction::WipeUnrecorded)]
-    );
+    assert_eq!(first_decision(&loser).actions, [Action::Server(ServerAction::WipeUnrecorded)]);
 }
 
 #[test]
@@ -581,13 +365,9 @@ fn a_primary_that_cannot_start_raises_no_epoch_until_it_runs_as_a_standby() {
     for seconds in (0..60).step_by(2) {
         view.postgres = Postgres::Stopped(down.clone());
         let now = NOW.after(Duration::from_secs(seconds));
-        assert_eq!(
-            decide(&mut memory, &view, now).actions,
-            [Action::Server(ServerAction::StartStandby)],
-            "after {seconds} s"
-        );
+        assert_eq!(decide(&mut memory, &view, now).actions, [START_STANDBY], "after {seconds} s");
     }
-    // It runs, and stops again some time later: a restart like any other.
+    // Once the server has run as a standby, a later stop is an ordinary restart again.
     view.postgres = standby(None, None);
     let _ = decide(&mut memory, &view, NOW.after(Duration::from_secs(61)));
     view.postgres = Postgres::Stopped(down);
@@ -598,29 +378,26 @@ fn a_primary_that_cannot_start_raises_no_epoch_until_it_runs_as_a_standby() {
 #[test]
 fn s6_a_member_whose_data_is_gone_waits_for_a_human() {
     let mut view = view(2, record(), Postgres::Absent);
-    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..said(0) });
-    assert_eq!(decide(&mut Memory::default(), &view, NOW).actions, []);
+    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
+    assert_eq!(first_decision(&view).actions, []);
     view.promise.bootstrap = Bootstrap::Empty;
-    assert_eq!(
-        decide(&mut Memory::default(), &view, NOW).actions,
-        [Action::Server(ServerAction::Clone { from: upstream(0, 1) })]
-    );
+    assert_eq!(first_decision(&view).actions, [Action::Server(ServerAction::Clone { from: upstream(0, 1) })]);
 }
 
 #[test]
 fn a_sealed_member_never_follows_an_older_epoch() {
     let mut view = view(2, record(), standby(Some(at(1, 50)), None));
     view.promise.sealed_below = Epoch(2);
-    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..said(0) });
-    assert_eq!(decide(&mut Memory::default(), &view, NOW).actions, []);
+    hear(&mut view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
+    assert_eq!(first_decision(&view).actions, []);
 }
 
 #[test]
 fn a_leader_raises_its_epoch_over_a_seal() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100), (2, 100)], Gate::Open);
     let mut view = view(0, record(), postgres);
-    hear(&mut view, Announcement { sealed_below: Epoch(2), ..said(1) });
-    let decision = decide(&mut Memory::default(), &view, NOW);
+    hear(&mut view, Announcement { sealed_below: Epoch(2), ..sent_by(1) });
+    let decision = first_decision(&view);
     let raised = swap(&decision).expect("raises");
     assert_eq!(
         (raised.purpose, raised.record.epoch, raised.record.timeline),
@@ -640,11 +417,25 @@ fn nobody_acts_on_a_missing_record() {
     }
 }
 
-mod attach;
-mod fence_token;
-mod lease;
-mod repair;
-mod requests;
-mod switchover;
-mod unfinished_rewind;
-mod unresponsive_server;
+#[test]
+fn a_member_answers_about_a_lost_record_only_if_it_is_missing_and_no_swap_is_pending() {
+    let write = |generation| Record { generation, ..record() };
+    let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
+    let memory = |seen| Memory { record: seen, ..Memory::default() };
+    assert_eq!(kept(&memory(None), &view), None, "the record is there");
+    view.record = RecordView::Unknown { why: "no answer".into() };
+    assert_eq!(kept(&memory(None), &view), None, "nobody knows whether it is");
+    view.record = RecordView::Missing;
+    let said = kept(&memory(None), &view).map(|kept| (kept.member, kept.boot, kept.record));
+    assert_eq!(said, Some((id(1), Boot(1), None)), "it has never seen one");
+    view.promise.last_record = Some(write(4));
+    let newest = |seen, view: &View| kept(&memory(seen), view).and_then(|kept| kept.record);
+    assert_eq!(newest(None, &view), Some(write(4)));
+    assert_eq!(newest(Some(write(3)), &view), Some(write(4)), "its volume knows better");
+    assert_eq!(newest(Some(write(5)), &view), Some(write(5)), "its memory does");
+    let mut winner = memory(Some(write(5)));
+    winner.wrote(&write(6));
+    assert_eq!(newest(winner.record, &view), Some(write(6)), "gone before it could be read");
+    view.swapping = true;
+    assert_eq!(kept(&memory(None), &view), None, "it may learn what it has written");
+}

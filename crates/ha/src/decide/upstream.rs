@@ -7,18 +7,18 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// Pause between two tries of an action that may fail at once.
-pub(super) const RETRY: Duration = Duration::from_secs(2);
+/// The pause between two attempts of an action that may fail at once.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Whether the newest electorate names this member, so that commits may wait for it.
 pub(super) fn is_needed(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().current_electorate().is_some_and(|newest| newest.members.contains(ctx.me()))
 }
 
-/// The recorded leader, if it says in its recorded life that it leads the record's epoch.
+/// Returns the recorded leader if its recorded life has recently announced that it leads the record's epoch.
 pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
     let leader = ctx.record().leader.as_ref()?;
-    let peer = ctx.leader_peer().filter(|peer| ctx.now.since(peer.heard_at) <= RETRY)?;
+    let peer = ctx.leader_peer().filter(|peer| ctx.now.since(peer.heard_at) <= RETRY_INTERVAL)?;
     let said = &peer.announcement;
     (said.boot == leader.boot && said.leads == Some(ctx.epoch())).then(|| Upstream {
         member: said.member.clone(),
@@ -28,7 +28,7 @@ pub(super) fn serving_leader(ctx: &DecisionContext<'_>) -> Option<Upstream> {
     })
 }
 
-/// Whether the promise allows to acknowledge this record's epoch, and knows no later one.
+/// Whether the promise allows following the record's epoch: it has neither a higher seal nor a later epoch.
 pub(super) fn may_follow(ctx: &mut DecisionContext<'_>) -> bool {
     let promise = &ctx.view.promise;
     if promise.sealed_below > ctx.epoch() {

@@ -8,12 +8,12 @@ use crate::types::{Epoch, MemberId, Position};
 
 use super::context::DecisionContext;
 
-/// What a sealed member reported.
+/// The seal report of one member.
 #[derive(Clone, Copy)]
 pub(super) struct Vote {
     pub(super) position: Position,
     pub(super) sealed_below: Epoch,
-    /// It comes from the recorded leader, in a life that excludes older ones.
+    /// The vote comes from the recorded leader, and no older life of that member can still run.
     pub(super) recorded_life: bool,
     /// An older life of the member may still lead.
     pub(super) older_life: bool,

@@ -1,6 +1,7 @@
-//! One candidate: what it remembers, and what it does next.
+//! The state of one candidate in the Lease election, and the choice of its next request.
 //!
-//! It never acts beyond its deadline, takes a Lease whose holder may still act, or uses an epoch twice.
+//! A candidate never acts beyond its deadline, never takes a Lease whose holder may still act, and never uses
+//! an epoch twice.
 
 use std::time::Duration;
 
@@ -9,22 +10,23 @@ use super::times::Times;
 use crate::rules::{Rule, Rules};
 use crate::types::Instant;
 
-/// After so many renewals, the holder removes all other candidates from the list. Those that still run add
+/// After this many renewals, the holder removes all other candidates from the list. Those that still run add
 /// themselves again.
-const ROLL_CALL: u32 = 60;
+const RENEWALS_PER_CLEANUP: u32 = 60;
 /// A candidate waits for at most this many better candidates.
-const RANKS: u32 = 5;
+const MAX_RANK: u32 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Known {
+enum LeaseState {
     Nothing,
     Missing,
     Record {
         record: Record,
-        /// When its last renewal, or its release, was first seen.
+        /// When this candidate first saw the Lease's last renewal or its release.
         since: Instant,
-        /// This candidate created it. Only a mutated rule uses that, to take it at once.
-        vouched: bool,
+        /// This candidate created the Lease and may take it at once. Set only when a simulator switches
+        /// `Rule::MissingIsUnknown` off.
+        created_here: bool,
     },
 }
 
@@ -33,16 +35,15 @@ enum Known {
 pub enum NotInOffice {
     #[error("this candidate does not lead")]
     NotLeading,
-    /// Nobody of that name stands for election.
     #[error("no candidate is called {0:?}")]
     NoSuchCandidate(String),
 }
 
-/// What is known of the record.
+/// The Lease as a candidate last saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen<'a> {
     pub record: &'a Record,
-    /// When its holder counts as gone, unless it renews the Lease. None when nobody holds it.
+    /// When the holder counts as gone unless it renews. `None` if the Lease has no holder.
     pub expires: Option<Instant>,
 }
 
@@ -55,16 +56,16 @@ pub struct Candidate {
     fresh_is_free: bool,
     times: Times,
     rules: Rules,
-    known: Known,
-    /// When the known state was surely current.
+    known: LeaseState,
+    /// The last instant at which `known` was certainly current.
     confirmed: Option<Instant>,
-    /// When it was learnt.
-    learnt: Instant,
+    /// When `known` was last updated.
+    learned_at: Instant,
     must_read: bool,
     next_at: Instant,
     failures: u32,
     acts_until: Option<Instant>,
-    /// The epoch of its own last term.
+    /// The epoch of this candidate's last term.
     epoch: u64,
     renewed_at: Instant,
     renewals: u32,
@@ -72,15 +73,15 @@ pub struct Candidate {
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest count of renewals ever seen, so that no stamp comes twice, even after a deletion.
+    /// The highest renewal count ever seen. It keeps [`Record::stamp`] unique, even across a deletion.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
 }
 
 impl Candidate {
-    /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one pod are
-    /// two candidates. By default its name is `me`, its priority is 1, and it does not list itself.
+    /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one
+    /// pod are two candidates. By default its name is `me`, its priority is 1, and it does not list itself.
     pub fn new(me: impl Into<String>, times: Times) -> Self {
         let me = me.into();
         Self {
@@ -91,9 +92,9 @@ impl Candidate {
             fresh_is_free: false,
             times,
             rules: Rules::default(),
-            known: Known::Nothing,
+            known: LeaseState::Nothing,
             confirmed: None,
-            learnt: Instant(0),
+            learned_at: Instant(0),
             must_read: true,
             next_at: Instant(0),
             failures: 0,
@@ -109,15 +110,16 @@ impl Candidate {
         }
     }
 
-    /// Lists itself under this name and priority. With priority 0 it only watches: it is not listed and never leads.
+    /// Lists the candidate in the Lease under this name and priority. With priority 0 it only watches: it is
+    /// not listed and never leads.
     #[must_use]
     pub fn standing(mut self, name: impl Into<String>, priority: u32) -> Self {
         (self.name, self.priority, self.announces) = (name.into(), priority, priority > 0);
         self
     }
 
-    /// Takes a Lease at once that nobody ever held. Only for a Lease that is created together with its
-    /// candidates and never again, and for actions that do no harm when done twice.
+    /// Makes the candidate take a never-held Lease without waiting. This is safe only for a Lease that is
+    /// created once, together with its candidates, and for actions that do no harm when done twice.
     #[must_use]
     pub fn taking_fresh(mut self) -> Self {
         self.fresh_is_free = true;
@@ -140,7 +142,7 @@ impl Candidate {
         &self.times
     }
 
-    /// Until when this candidate may act. None: it may not. Compare it with the clock before each action.
+    /// The deadline until which this candidate may act, if any. Compare it with the clock before each action.
     pub fn acts_until(&self) -> Option<Instant> {
         self.acts_until
     }
@@ -150,26 +152,26 @@ impl Candidate {
         self.acts_until.is_some_and(|until| now < until || !self.rules.hold(Rule::OwnDeadline))
     }
 
-    /// The epoch under which it acts. Meaningless while it does not.
+    /// The epoch of this candidate's term. Meaningless while the candidate does not lead.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// What is known of the record; `None` while nothing is, or it is missing.
+    /// The Lease as last seen. `None` if it is missing or has not been read yet.
     pub fn seen(&self) -> Option<Seen<'_>> {
-        let Known::Record { record, since, .. } = &self.known else { return None };
+        let LeaseState::Record { record, since, .. } = &self.known else { return None };
         let expires = record.content.holder.as_ref().map(|_| since.after(self.ttl_of(record)));
         Some(Seen { record, expires })
     }
 
-    /// When the known state was surely current. None: never.
+    /// The last instant at which this candidate's knowledge of the Lease was certainly current.
     pub fn confirmed(&self) -> Option<Instant> {
         self.confirmed
     }
 
     /// Whether the record, as last seen, names this candidate.
     pub fn holds(&self) -> bool {
-        matches!(&self.known, Known::Record { record, .. } if self.is_mine(record))
+        matches!(&self.known, LeaseState::Record { record, .. } if self.is_mine(record))
     }
 
     /// What to do at `now`. At most one request is under way at a time.
@@ -181,16 +183,19 @@ impl Candidate {
             return Next::Ask(Request::Read);
         }
         match &self.known {
-            Known::Nothing => Next::Ask(Request::Read),
-            Known::Missing => self.create_lease(now),
-            Known::Record { record, .. } if self.is_mine(record) => self.renew_or_release(record, now),
-            Known::Record { record, since, vouched } => self.take_or_wait(record, *since, *vouched, now),
+            LeaseState::Nothing => Next::Ask(Request::Read),
+            LeaseState::Missing => self.create_lease(now),
+            LeaseState::Record { record, .. } if self.is_mine(record) => self.renew_or_release(record, now),
+            LeaseState::Record { record, since, created_here } => {
+                self.take_or_wait(record, *since, *created_here, now)
+            }
         }
     }
 
-    /// Creates an empty Lease. A Lease that never existed looks like one that was deleted, or that existed
-    /// between two reads. The version of the empty Lease proves that nobody took it while the candidate waits
-    /// as for a silent holder.
+    /// Creates the missing Lease. A leader recreates it with its own term. Any other candidate creates it
+    /// empty, because a Lease that never existed looks the same as one that was just deleted. The candidate
+    /// then waits as for a silent holder, and the unchanged version proves that no other candidate took the
+    /// Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -198,7 +203,7 @@ impl Candidate {
                 ..self.content_as_holder(None)
             }));
         }
-        if self.stands(now) {
+        if self.runs_for_election(now) {
             return Next::Ask(Request::Create(Content::default()));
         }
         self.wait_until(self.abstains_until.filter(|until| *until > now), now)
@@ -224,13 +229,13 @@ impl Candidate {
         replace(Content { epoch: Some(self.epoch), ..self.content_as_holder(Some(record)) })
     }
 
-    fn take_or_wait(&self, record: &Record, since: Instant, vouched: bool, now: Instant) -> Next {
+    fn take_or_wait(&self, record: &Record, since: Instant, created_here: bool, now: Instant) -> Next {
         let content = &record.content;
         let mut due = since.after(self.stagger(record));
         if content.holder.is_some() {
             due = due.after(self.ttl_of(record));
-        } else if self.stands_in_for_another(record) {
-            if !vouched && !self.fresh_is_free && self.rules.hold(Rule::NeverHeldIsUnknown) {
+        } else if self.may_be_recreated(record) {
+            if !created_here && !self.fresh_is_free && self.rules.hold(Rule::NeverHeldIsUnknown) {
                 due = due.after(self.times.ttl.max(self.last_ttl));
             }
         } else if content.successor.as_deref().is_some_and(|successor| successor != self.me) {
@@ -241,13 +246,13 @@ impl Candidate {
             // The Lease was recreated while this candidate leads, so its term continues.
             return replace(Content { epoch: Some(self.epoch), ..self.content_as_holder(Some(record)) });
         }
-        if self.stands(now) && now >= due {
+        if self.runs_for_election(now) && now >= due {
             return replace(Content {
                 epoch: Some(self.next_epoch(record)),
                 ..self.content_as_holder(Some(record))
             });
         }
-        if self.stands(now)
+        if self.runs_for_election(now)
             && content.holder.is_some()
             && content.candidates.get(&self.me) != self.candidacy().as_ref()
         {
@@ -258,12 +263,12 @@ impl Candidate {
             }
         }
         self.wait_until(
-            self.stands(now).then_some(due).max(self.abstains_until.filter(|until| *until > now)),
+            self.runs_for_election(now).then_some(due).max(self.abstains_until.filter(|until| *until > now)),
             now,
         )
     }
 
-    /// Waits until something is due, or for as long as a watch may be silent.
+    /// Waits until `due`, but reads the Lease again if the watch has been silent for too long.
     fn wait_until(&self, due: Option<Instant>, now: Instant) -> Next {
         // After half of the longer TTL, the holder has missed a renewal, or the watch is dead.
         let recorded = self.seen().and_then(|seen| seen.record.content.ttl).unwrap_or_default();
@@ -274,9 +279,9 @@ impl Candidate {
         Next::Wait(due.map_or(stale, |due| due.min(stale)))
     }
 
-    /// Whether the Lease was created anew or restored: it was never held, or its epoch is older than a known
-    /// one.
-    fn stands_in_for_another(&self, record: &Record) -> bool {
+    /// Whether the Lease may have been recreated or restored: it was never held, or its epoch is older than
+    /// one seen before.
+    fn may_be_recreated(&self, record: &Record) -> bool {
         record.content.epoch.is_none_or(|epoch| epoch < self.highest)
     }
 
@@ -290,11 +295,11 @@ impl Candidate {
         let better = record.content.candidates.iter().filter(|(identity, other)| {
             other.priority > self.priority && record.content.holder.as_ref() != Some(identity)
         });
-        let ranks = u32::try_from(better.count()).unwrap_or(RANKS).min(RANKS);
+        let ranks = u32::try_from(better.count()).unwrap_or(MAX_RANK).min(MAX_RANK);
         self.times.stagger() * ranks
     }
 
-    fn stands(&self, now: Instant) -> bool {
+    fn runs_for_election(&self, now: Instant) -> bool {
         self.priority > 0 && !self.abstains(now)
     }
 
@@ -326,7 +331,7 @@ impl Candidate {
         let before = record.map(|record| &record.content);
         let mut candidates = before.map(|before| before.candidates.clone()).unwrap_or_default();
         let again = before.is_some_and(|before| before.holder.as_ref() == Some(&self.me));
-        if again && self.renewals >= ROLL_CALL {
+        if again && self.renewals >= RENEWALS_PER_CLEANUP {
             candidates.clear();
         }
         if let Some(former) = before.and_then(|before| before.holder.as_ref()).filter(|_| !again) {
@@ -352,14 +357,14 @@ impl Candidate {
         content
     }
 
-    /// Gives the Lease to `to`, a candidate's name or identity, or to the best candidate. This one may not act
-    /// from this call on, whatever becomes of the request, and does not stand for one TTL.
+    /// Transfers the Lease to `to`, a candidate's name or identity, or else to the best candidate. This
+    /// candidate stops acting now, even if the request fails, and does not run for election for one TTL.
     ///
     /// # Errors
     ///
-    /// When it does not lead, or nobody of that name stands.
+    /// If this candidate does not lead, or no other candidate has that name.
     pub fn step_down(&mut self, to: Option<&str>, now: Instant) -> Result<Request, NotInOffice> {
-        let Known::Record { record, .. } = &self.known else { return Err(NotInOffice::NotLeading) };
+        let LeaseState::Record { record, .. } = &self.known else { return Err(NotInOffice::NotLeading) };
         if !self.is_mine(record) || !self.leads(now) {
             return Err(NotInOffice::NotLeading);
         }
@@ -371,11 +376,11 @@ impl Candidate {
     ///
     /// # Errors
     ///
-    /// When there is none.
+    /// If there is no such candidate.
     pub fn successor_called(&self, to: Option<&str>) -> Result<Option<String>, NotInOffice> {
         let Some(to) = to else { return Ok(None) };
         let found = match &self.known {
-            Known::Record { record, .. } => record
+            LeaseState::Record { record, .. } => record
                 .content
                 .candidates
                 .iter()
@@ -387,15 +392,15 @@ impl Candidate {
             .ok_or_else(|| NotInOffice::NoSuchCandidate(to.to_owned()))
     }
 
-    /// The request that gives the Lease back, for a clean exit. The candidate may not act from this call on,
-    /// whatever becomes of the request.
+    /// Returns the request that releases the Lease for a clean exit. The candidate stops acting now, even if
+    /// the request fails.
     pub fn release(&mut self, now: Instant) -> Option<Request> {
         if self.rules.hold(Rule::StopBeforeRelease) {
             self.acts_until = None;
         }
         self.abstains_until = Some(now.after(self.times.ttl));
         match &self.known {
-            Known::Record { record, .. } if self.is_mine(record) => Some(Request::Replace {
+            LeaseState::Record { record, .. } if self.is_mine(record) => Some(Request::Replace {
                 on: record.version.clone(),
                 content: self.content_without_holder(record),
             }),
@@ -405,23 +410,23 @@ impl Candidate {
 
     /// The request that removes this candidate from the list, for a clean exit without the Lease.
     pub fn withdraw(&self) -> Option<Request> {
-        let Known::Record { record, .. } = &self.known else { return None };
+        let LeaseState::Record { record, .. } = &self.known else { return None };
         let mut content = record.content.clone();
         content.candidates.remove(&self.me)?;
         (!self.is_mine(record)).then(|| Request::Replace { on: record.version.clone(), content })
     }
 
-    /// Takes in what a watch showed. Events may come late, but never out of order.
+    /// Handles a watch event. Events may arrive late, but never out of order.
     pub fn observed(&mut self, record: Record, now: Instant) {
         let later = match &self.known {
-            Known::Nothing => true,
-            // It may be from before the deletion.
-            Known::Missing => false,
-            Known::Record { record: known, .. } if known.version == record.version => {
+            LeaseState::Nothing => true,
+            // The event may be from before the deletion.
+            LeaseState::Missing => false,
+            LeaseState::Record { record: known, .. } if known.version == record.version => {
                 self.confirmed = self.confirmed.max(Some(now));
                 return;
             }
-            Known::Record { record: known, .. } => match (known.number(), record.number()) {
+            LeaseState::Record { record: known, .. } => match (known.number(), record.number()) {
                 (Some(known), Some(new)) if new > known => true,
                 (Some(_), Some(_)) => return,
                 _ => false,
@@ -435,42 +440,43 @@ impl Candidate {
         }
     }
 
-    /// Takes in that a watch showed no record any more. A read must confirm that.
+    /// Handles a watch event that reports the deletion of the Lease. A read must confirm the deletion.
     pub fn vanished(&mut self) {
-        if !matches!(self.known, Known::Missing) {
+        if !matches!(self.known, LeaseState::Missing) {
             self.must_read = true;
         }
     }
 
-    /// Takes in what came of `request`, which was sent at `started`.
+    /// Handles the outcome of `request`, which was sent at `started`.
     pub fn answered(&mut self, request: &Request, started: Instant, answer: Answer, now: Instant) {
         if let Request::Create(content) | Request::Replace { content, .. } = request {
-            // The request may have taken effect, so the next attempt needs another stamp, even on a new Lease.
+            // The request may have taken effect, so the next attempt needs another stamp, even on a new
+            // Lease.
             self.last_renewal = self.last_renewal.max(content.renewal);
         }
         match (answer, request) {
             (Answer::Found(record), Request::Read) => {
                 let known = match &self.known {
-                    Known::Record { record, .. } => record.number(),
+                    LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // A watch may have shown something newer meanwhile. What was known before the read is not
-                // newer, even with a higher version: somebody restored an old state.
+                // Ignore the result if a watch showed a newer version during the read. If the higher version
+                // was known before the read began, the Lease was restored, and the result is current.
                 self.must_read = false;
-                if record.number() >= known || self.learnt <= started {
+                if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);
                 }
             }
             (Answer::Missing, Request::Read) => {
-                (self.known, self.learnt) = (Known::Missing, now);
+                (self.known, self.learned_at) = (LeaseState::Missing, now);
                 self.confirmed = self.confirmed.max(Some(started));
                 (self.must_read, self.failures) = (false, 0);
             }
             (Answer::Written(version), Request::Create(content) | Request::Replace { content, .. }) => {
                 let made = matches!(request, Request::Create(_));
-                self.take_written(Record { version, content: content.clone() }, started, now, made);
+                self.handle_written(Record { version, content: content.clone() }, started, now, made);
             }
-            (Answer::Lost, Request::Replace { content, .. }) => self.take_conflict(content, started, now),
+            (Answer::Lost, Request::Replace { content, .. }) => self.handle_conflict(content, started, now),
             (Answer::Lost, _) => self.must_read = true,
             (answer, _) => {
                 let prolongs = !self.rules.hold(Rule::UnknownProlongsNothing)
@@ -486,7 +492,7 @@ impl Candidate {
         }
     }
 
-    fn take_conflict(&mut self, content: &Content, started: Instant, now: Instant) {
+    fn handle_conflict(&mut self, content: &Content, started: Instant, now: Instant) {
         let ours = content.holder.as_deref() == Some(self.me.as_str());
         if ours && !self.rules.hold(Rule::ConflictIsNoSuccess) {
             (self.acts_until, self.epoch) =
@@ -497,12 +503,12 @@ impl Candidate {
         }
         self.must_read = true;
         if !ours && content.holder.is_some() {
-            // Several candidates add their names at once, so they must not all try again at once.
+            // Back off, because several candidates may be adding their names at the same time.
             self.next_at = now.after(self.times.retry);
         }
     }
 
-    /// A holder must try again soon. Others need not ask a silent API server often.
+    /// A holder retries quickly to keep its term. Other candidates back off exponentially.
     fn retry_pause(&self, now: Instant) -> Duration {
         if self.leads(now) {
             return self.times.retry;
@@ -513,15 +519,15 @@ impl Candidate {
     fn learn_record(&mut self, record: Record, confirmed: Instant, now: Instant, made: bool) {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
-        let (since, vouched) = match &self.known {
-            // An empty Lease can be created twice, and only its version tells the two apart.
-            Known::Record { record: known, since, vouched }
+        let (since, created_here) = match &self.known {
+            // An empty Lease can be created twice, and only the version distinguishes the two.
+            LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>
             {
-                (*since, made || (*vouched && record.number() >= known.number()))
+                (*since, made || (*created_here && record.number() >= known.number()))
             }
-            Known::Record { record: known, since, .. }
+            LeaseState::Record { record: known, since, .. }
                 if !self.rules.hold(Rule::TimerFromRenewal)
                     && known.content.holder == record.content.holder =>
             {
@@ -533,7 +539,7 @@ impl Candidate {
         let anew = self.rules.hold(Rule::NeverHeldIsUnknown)
             && record.content.holder.is_none()
             && self.leads(now)
-            && self.stands_in_for_another(&record);
+            && self.may_be_recreated(&record);
         if !anew && (!mine || record.content.epoch != Some(self.epoch)) {
             self.acts_until = None;
         }
@@ -545,14 +551,14 @@ impl Candidate {
         if !mine && record.content.holder.is_some() {
             self.successor = None;
         }
-        (self.must_read, self.failures, self.learnt) = (false, 0, now);
+        (self.must_read, self.failures, self.learned_at) = (false, 0, now);
         self.confirmed = self.confirmed.max(Some(confirmed));
-        self.known = Known::Record { record, since, vouched };
+        self.known = LeaseState::Record { record, since, created_here };
     }
 
-    fn take_written(&mut self, record: Record, started: Instant, now: Instant, made: bool) {
+    fn handle_written(&mut self, record: Record, started: Instant, now: Instant, made: bool) {
         let newer = match &self.known {
-            Known::Record { record: known, .. } => known.number() > record.number(),
+            LeaseState::Record { record: known, .. } => known.number() > record.number(),
             _ => false,
         };
         if newer {
@@ -562,13 +568,13 @@ impl Candidate {
         }
         let mine = self.is_mine(&record);
         let epoch = record.content.epoch.unwrap_or(0);
-        // The deadline passed while the request was under way, which ended the term. What follows is a new one.
+        // If the deadline passed during the request, the term has ended and this write cannot extend it.
         let lapsed = self.rules.hold(Rule::NewTermNewEpoch) && epoch == self.epoch && !self.leads(now);
         let same = epoch == self.epoch;
         if mine && !lapsed {
             let from = if self.rules.hold(Rule::FromRequest) { started } else { now };
             self.acts_until = Some(from.after(self.times.deadline));
-            self.renewals = if same && self.renewals < ROLL_CALL { self.renewals + 1 } else { 0 };
+            self.renewals = if same && self.renewals < RENEWALS_PER_CLEANUP { self.renewals + 1 } else { 0 };
             (self.epoch, self.renewed_at, self.abstains_until) = (epoch, started, None);
         } else if mine {
             self.acts_until = None;
@@ -579,10 +585,10 @@ impl Candidate {
 
 #[cfg(test)]
 impl Candidate {
-    /// Resets times and counters to reduce the number of states. In the test, they only affect when the candidate
-    /// reads.
+    /// Resets times and counters to reduce the number of states. In the test, they only affect when the
+    /// candidate reads.
     pub(super) fn forget_times(&mut self) {
-        (self.confirmed, self.learnt, self.renewed_at) = (None, Instant(0), Instant(0));
+        (self.confirmed, self.learned_at, self.renewed_at) = (None, Instant(0), Instant(0));
         (self.failures, self.renewals) = (0, 0);
     }
 }

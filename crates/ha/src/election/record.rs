@@ -1,4 +1,4 @@
-//! What the Lease says, the requests to the API server, and their answers.
+//! The content of the election's Lease, the requests to the API server, and their outcomes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,28 +10,29 @@ use crate::types::{Instant, Version};
 pub struct Candidacy {
     /// The name that applications see.
     pub name: String,
-    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because observers are not listed.
+    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because observers are not
+    /// listed.
     pub priority: u32,
 }
 
-/// What the Lease says, its version aside.
+/// The content of the Lease, without its version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Content {
     /// The identity of the holder; `None` when it was released or never held.
     pub holder: Option<String>,
     /// The epoch of the last term; `None` when it was never held under these rules.
     pub epoch: Option<u64>,
-    /// Differs after each renewal; compared only for equality, together with holder and epoch.
+    /// Changes with each renewal. Other candidates only test it for equality, together with holder and epoch.
     pub renewal: u64,
-    /// How long the holder must be silent before another may take over; `None` when the record says nothing.
+    /// How long the holder must be silent before another candidate may take over.
     pub ttl: Option<Duration>,
     /// The identity that a released Lease was handed to.
     pub successor: Option<String>,
-    /// Who stands for election, by identity.
+    /// The listed candidates, by identity.
     pub candidates: BTreeMap<String, Candidacy>,
 }
 
-/// The Lease as it was read or seen.
+/// The Lease, from a read or a watch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Record {
     pub version: Version,
@@ -44,7 +45,7 @@ impl Record {
         self.version.0.parse().ok()
     }
 
-    /// Who renewed, in which term, and how often.
+    /// Identifies one renewal: holder, epoch and renewal count.
     pub(super) fn stamp(&self) -> (Option<&str>, Option<u64>, u64) {
         (self.content.holder.as_deref(), self.content.epoch, self.content.renewal)
     }
@@ -58,18 +59,14 @@ impl Record {
     }
 }
 
-/// What to ask the API server.
+/// A request to the API server about the Lease.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Request {
-    /// A fresh read.
     Read,
-    /// Create it with this content.
     Create(Content),
-    /// Replace it on this very version.
     Replace {
         /// The version that the Lease must still have.
         on: Version,
-        /// The new content.
         content: Content,
     },
 }
@@ -77,11 +74,10 @@ pub enum Request {
 /// The outcome of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Answer {
-    /// A read found this.
     Found(Record),
-    /// A read, or a replacement, found none.
+    /// A read or a replacement found no Lease.
     Missing,
-    /// The write took place; this is the new version.
+    /// The write succeeded and created this version.
     Written(Version),
     /// The write conflicted with another version, which may be this candidate's own earlier write.
     Lost,
@@ -89,11 +85,11 @@ pub enum Answer {
     Unknown,
 }
 
-/// What to do next.
+/// A candidate's next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Ask this now.
+    /// Send this request now.
     Ask(Request),
-    /// Nothing before this instant, unless something is observed.
+    /// Wait until this instant or the next watch event.
     Wait(Instant),
 }

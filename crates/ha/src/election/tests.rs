@@ -1,3 +1,5 @@
+//! Tests of the Lease election: an exhaustive search over two candidates, and single cases.
+
 use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -57,7 +59,7 @@ enum Call {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct World {
+struct SearchState {
     now: u64,
     register: Register,
     candidates: Vec<Candidate>,
@@ -65,28 +67,30 @@ struct World {
     /// Requests whose sender gave up and which may still land.
     late: Vec<Option<Request>>,
     deleted: bool,
-    /// The number of attempted writes. Each has its own stamp, so the state space is infinite without a bound.
+    /// The number of attempted writes. Each has its own stamp, so the state space is infinite without a
+    /// bound.
     tried: u64,
 }
 
-/// What may happen in a walk, besides requests, landings and time.
+/// The limits of the search, and the faults that it includes.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
+struct SearchBounds {
     time: u64,
     writes: u64,
-    /// Writes that may be tried and not land.
-    in_vain: u64,
-    /// Requests whose sender gave up land later, at any time.
+    /// How many writes may be attempted without taking effect.
+    failed_writes: u64,
+    /// A request may still take effect at any time after its sender gave up.
     late: bool,
-    /// Somebody deletes the Lease, once.
+    /// The Lease may be deleted once.
     deletion: bool,
-    /// Holders release.
+    /// A holder may release the Lease.
     release: bool,
 }
 
-const CALM: Bounds = Bounds { time: 3, writes: 2, in_vain: 1, late: false, deletion: false, release: false };
+const NO_FAULTS: SearchBounds =
+    SearchBounds { time: 3, writes: 2, failed_writes: 1, late: false, deletion: false, release: false };
 
-impl World {
+impl SearchState {
     fn new(times: Times, rules: Rules) -> Self {
         let names = ["a", "b"];
         let released = Content { epoch: Some(0), ..Content::default() };
@@ -109,14 +113,14 @@ impl World {
     }
 
     /// The candidates are symmetric, so letting candidate 0 make the first write loses no case.
-    fn may_write(&self, candidate: usize, bounds: Bounds) -> bool {
+    fn may_write(&self, candidate: usize, bounds: SearchBounds) -> bool {
         self.register.writes < bounds.writes
-            && self.tried < bounds.writes + bounds.in_vain
+            && self.tried < bounds.writes + bounds.failed_writes
             && (self.register.writes > 0 || candidate == 0)
     }
 
-    /// Every world that can come next.
-    fn next(&self, bounds: Bounds) -> Vec<Self> {
+    /// All successor states.
+    fn next(&self, bounds: SearchBounds) -> Vec<Self> {
         let mut worlds = Vec::new();
         let mut push = |change: &dyn Fn(&mut Self)| {
             let mut world = self.clone();
@@ -191,14 +195,15 @@ impl World {
     }
 }
 
-/// Explores all states within the bounds. Returns the number of states, the number in which the second candidate leads,
-/// and the first state with two leaders.
-fn explore(times: Times, rules: Rules, bounds: Bounds) -> (usize, usize, Option<World>) {
+/// Explores all states within the bounds. Returns the number of states, the number in which the second
+/// candidate leads, and the first state with two leaders.
+fn explore(times: Times, rules: Rules, bounds: SearchBounds) -> (usize, usize, Option<SearchState>) {
     let mut seen = HashSet::new();
-    // Worlds are kept by their 64-bit hash: a collision would hide one, once in 10^12 at this size.
-    let hash = |world: &World| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
+    // Only a 64-bit hash of each state is stored. At this size, a collision has a probability of about
+    // 10^-12.
+    let hash = |world: &SearchState| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
     let mut taken_over = 0;
-    let mut open = vec![World::new(times, rules)];
+    let mut open = vec![SearchState::new(times, rules)];
     while let Some(world) = open.pop() {
         if world.leaders() > 1 {
             return (seen.len(), taken_over, Some(world));
@@ -218,10 +223,10 @@ fn explore(times: Times, rules: Rules, bounds: Bounds) -> (usize, usize, Option<
 #[test]
 fn no_interleaving_lets_two_lead() {
     let walks = [
-        CALM,
-        Bounds { late: true, ..CALM },
-        Bounds { deletion: true, writes: 3, ..CALM },
-        Bounds { release: true, ..CALM },
+        NO_FAULTS,
+        SearchBounds { late: true, ..NO_FAULTS },
+        SearchBounds { deletion: true, writes: 3, ..NO_FAULTS },
+        SearchBounds { release: true, ..NO_FAULTS },
     ];
     for bounds in walks {
         let (worlds, taken_over, violation) = explore(ticks(2, 1), Rules::default(), bounds);
@@ -232,16 +237,24 @@ fn no_interleaving_lets_two_lead() {
     }
 }
 
-/// The checker is checked: with a deadline above the TTL, and without some rules, it finds two leaders.
+/// Tests the search itself: it must find two leaders if the deadline exceeds the TTL or a rule is off.
 #[test]
-fn the_walk_finds_times_and_rules_that_do_not_fit() {
+fn the_search_finds_two_leaders_with_unsafe_times_or_rules() {
     let all = Rules::default();
     let broken = [
-        (ticks(2, 4), all, CALM),
-        (ticks(2, 2), all.without(Rule::FromRequest), CALM),
-        (ticks(2, 1), all.without(Rule::ConflictIsNoSuccess), CALM),
-        (ticks(2, 1), all.without(Rule::StopBeforeRelease), Bounds { release: true, writes: 3, ..CALM }),
-        (ticks(2, 1), all.without(Rule::MissingIsUnknown), Bounds { deletion: true, writes: 3, ..CALM }),
+        (ticks(2, 4), all, NO_FAULTS),
+        (ticks(2, 2), all.without(Rule::FromRequest), NO_FAULTS),
+        (ticks(2, 1), all.without(Rule::ConflictIsNoSuccess), NO_FAULTS),
+        (
+            ticks(2, 1),
+            all.without(Rule::StopBeforeRelease),
+            SearchBounds { release: true, writes: 3, ..NO_FAULTS },
+        ),
+        (
+            ticks(2, 1),
+            all.without(Rule::MissingIsUnknown),
+            SearchBounds { deletion: true, writes: 3, ..NO_FAULTS },
+        ),
     ];
     for (times, rules, bounds) in broken {
         assert!(explore(times, rules, bounds).2.is_some(), "{times:?} {rules:?}");
@@ -407,7 +420,7 @@ fn a_conflict_is_read_again_before_it_is_believed() {
 }
 
 #[test]
-fn the_timer_is_the_records_and_each_renewal_arms_it_anew() {
+fn the_recorded_ttl_applies_and_restarts_with_each_renewal() {
     let mut one = candidate();
     let long = Duration::from_secs(60);
     one.observed(found(5, held("b", 3, 1, long)), second(0));
@@ -447,7 +460,7 @@ fn a_term_that_lapsed_is_followed_by_another_with_its_own_epoch() {
 }
 
 #[test]
-fn who_steps_down_names_a_candidate_or_leaves_it_to_the_best() {
+fn a_holder_that_steps_down_can_name_its_successor() {
     let mut one = leading(0);
     assert_eq!(one.step_down(Some("x"), second(1)), Err(NotInOffice::NoSuchCandidate("x".into())));
     assert!(one.leads(second(1)));

@@ -1,14 +1,13 @@
-//! The times of an election, all from one TTL.
+//! The timeouts and intervals of a Lease election, all derived from one TTL.
 //!
-//! Proved by `election::tests::times_that_do_not_fit_are_refused` and, with clocks at both ends of their bound, by the
-//! simulator's seeds.
+//! `election::tests::times_that_do_not_fit_are_refused` tests the limits. The elector's simulator tests the
+//! times with the fastest and slowest clocks allowed.
 
 use std::time::Duration;
 
 /// How far a candidate's boot-time clock may deviate from the true rate without harm: 10 %, fast or slow.
 pub const CLOCK_RATE_PERMILLE: u32 = 100;
 
-/// The timeouts and intervals of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Times {
     pub(super) ttl: Duration,
@@ -18,19 +17,19 @@ pub struct Times {
     pub(super) call: Duration,
 }
 
-/// Times with which two candidates could act at once, or none for long.
+/// Times with which two candidates could act at once, or no candidate could act for a long time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
     /// The API server could not answer in time.
     #[error("a TTL of {0:?} is too short: one second is the least, since the Lease counts in seconds")]
     TooShort(Duration),
-    /// A crashed leader would not be replaced for too long.
+    /// Replacing a crashed leader would take too long.
     #[error("a TTL of {0:?} is too long: one hour is the most")]
     TooLong(Duration),
     /// A silent holder could still act when another one takes over.
     #[error("the deadline leaves no room for clocks that run at different rates")]
     DeadlineTooLate,
-    /// One lost answer would end every term.
+    /// A single lost response would end a term.
     #[error("the deadline must leave time for a renewal, a second one and a call of each")]
     DeadlineTooEarly,
 }
@@ -39,11 +38,12 @@ impl Times {
     pub const SHORTEST: Duration = Duration::from_secs(1);
     pub const LONGEST: Duration = Duration::from_secs(3600);
 
-    /// The times that belong to a TTL: renewed each third of it, calls of at most a sixth, a deadline at four fifths, which
-    /// is safe with clocks that run 10 % fast and slow: 0.8 / 0.9 < 1 / 1.1.
+    /// Derives the times from a TTL: a renewal every 1/3 of it, a call timeout of 1/6, and a deadline at 4/5.
+    /// The deadline is safe with clocks that run 10 % fast or slow, because 0.8 / 0.9 < 1 / 1.1.
     ///
     /// # Errors
-    /// When the TTL is out of bounds.
+    ///
+    /// If the TTL is out of range.
     pub fn of_ttl(ttl: Duration) -> Result<Self, InvalidTimes> {
         if ttl < Self::SHORTEST {
             return Err(InvalidTimes::TooShort(ttl));
@@ -56,7 +56,7 @@ impl Times {
         times.checked()
     }
 
-    /// The same with any deadline, for models that show what goes wrong with it.
+    /// Overrides the deadline without checks, so that a simulator can show what goes wrong.
     #[cfg(any(test, feature = "switchable-rules"))]
     #[must_use]
     pub fn with_unsafe_deadline(self, deadline: Duration) -> Self {
@@ -73,7 +73,7 @@ impl Times {
         Ok(self)
     }
 
-    /// How long the same renewal is seen before its holder is taken for gone; written into the record.
+    /// How long a holder may go without a renewal before it counts as gone. The Lease stores this value.
     pub fn ttl(&self) -> Duration {
         self.ttl
     }
@@ -83,12 +83,12 @@ impl Times {
         self.deadline
     }
 
-    /// From the start of one renewal to the next.
+    /// The interval between the starts of two renewals.
     pub fn renew(&self) -> Duration {
         self.renew
     }
 
-    /// Pause after a failure.
+    /// The pause after a failed request.
     pub fn retry(&self) -> Duration {
         self.retry
     }

@@ -1,8 +1,8 @@
-//! When standbys attach to a winner, and for which of them it prepares slots first (§4 step 8).
+//! Tests when standbys attach to a winner, and which of them get their slots first (§4 step 8).
 
 use super::*;
 
-/// Epoch 2 as `pg-1` has won it on timeline 2.
+/// The record after `pg-1` has won epoch 2 on timeline 2.
 fn won() -> Record {
     let mut won = Record {
         epoch: Epoch(2),
@@ -23,22 +23,26 @@ fn p27_a_standby_attaches_only_when_the_winner_is_out_of_recovery() {
     sealed.promise.sealed_below = Epoch(2);
     let mut deciding = |said| {
         hear(&mut sealed, Announcement { record_epoch: Epoch(2), ..said });
-        decide(&mut Memory::default(), &sealed, NOW).actions
+        first_decision(&sealed).actions
     };
-    assert_eq!(deciding(Announcement { promotes: Some(Epoch(2)), ..said(1) }), []);
-    let attaches = deciding(Announcement { leads: Some(Epoch(2)), ..said(1) });
+    assert_eq!(deciding(Announcement { promotes: Some(Epoch(2)), ..sent_by(1) }), []);
+    let attaches = deciding(Announcement { leads: Some(Epoch(2)), ..sent_by(1) });
     assert!(matches!(attaches[..], [Action::Server(ServerAction::Follow { .. })]), "{attaches:?}");
 }
 
+/// The view of the promoted `pg-1`, which hears both peers and has no slots yet.
+fn winner_without_slots(gate: Gate) -> View {
+    let primary = Primary { timeline: Timeline(2), prepared: BTreeSet::new(), ..primary(&[2], &[], gate) };
+    let mut leader = view(1, won(), Postgres::Primary(Box::new(primary)));
+    hear(&mut leader, sent_by(0));
+    hear(&mut leader, sent_by(2));
+    leader
+}
+
 #[test]
-fn those_without_whom_the_gate_opens_are_prepared_after_it() {
+fn members_outside_the_electorate_get_slots_after_the_gate_opens() {
     let prepared = |gate, since| {
-        let mut leader = view(1, won(), Postgres::Absent);
-        let primary =
-            Primary { timeline: Timeline(2), prepared: BTreeSet::new(), ..primary(&[2], &[], gate) };
-        leader.postgres = Postgres::Primary(Box::new(primary));
-        hear(&mut leader, said(0));
-        hear(&mut leader, said(2));
+        let leader = winner_without_slots(gate);
         let mut memory = Memory { epoch_seen: Some((Epoch(2), since)), ..Memory::default() };
         let decision = decide(&mut memory, &leader, NOW);
         decision.actions.into_iter().find_map(|action| match action {
@@ -53,15 +57,10 @@ fn those_without_whom_the_gate_opens_are_prepared_after_it() {
 }
 
 #[test]
-fn who_is_silent_gets_no_slot() {
-    let mut leader = view(1, won(), Postgres::Absent);
-    let primary =
-        Primary { timeline: Timeline(2), prepared: BTreeSet::new(), ..primary(&[2], &[], Gate::Open) };
-    leader.postgres = Postgres::Primary(Box::new(primary));
-    hear(&mut leader, said(0));
-    hear(&mut leader, said(2));
-    leader.peers.get_mut(&id(0).name).unwrap().heard_at = NOW.before(Duration::from_secs(2));
-    let actions = decide(&mut Memory::default(), &leader, NOW).actions;
+fn a_silent_peer_gets_no_slot() {
+    let mut leader = winner_without_slots(Gate::Open);
+    peer_mut(&mut leader, 0).heard_at = NOW.before(Duration::from_secs(2));
+    let actions = first_decision(&leader).actions;
     assert!(
         actions.contains(&Action::Server(ServerAction::Prepare { members: BTreeSet::from([id(2)]) })),
         "{actions:?}"

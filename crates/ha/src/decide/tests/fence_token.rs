@@ -1,4 +1,4 @@
-//! The proof of a won election (§4 steps 6 and 7): it may come late, it is used once, and it ends with a seal (I2).
+//! Tests of the fence token: it may arrive late, it is used once, and a seal voids it (§4 steps 6 and 7, I2).
 
 use super::*;
 
@@ -33,13 +33,13 @@ fn a_winner_that_hears_of_its_win_before_the_answer_waits_for_its_proof() {
     let unanswered = View { swapping: true, ..winner().0 };
     let early = decide_late(&unanswered);
     assert!(early.actions.is_empty() && !early.released, "{early:?}");
-    // The answer is lost: only another election proves that it may lead.
+    // The response is lost, so only another election can prove that this member may lead.
     let lost = decide_late(&View { swapping: false, ..unanswered });
     assert!(lost.released && lost.suspects == Some(Epoch(2)), "{lost:?}");
 }
 
 #[test]
-fn a_promotion_is_waited_for_until_it_has_come_to_nothing() {
+fn a_winner_releases_its_term_only_when_its_promotion_has_failed() {
     let (view, mut memory) = winner();
     assert!(matches!(
         &decide(&mut memory, &view, NOW).actions[..],
@@ -47,7 +47,8 @@ fn a_promotion_is_waited_for_until_it_has_come_to_nothing() {
     ));
     let under_way = decide(&mut memory, &View { promoting: true, ..view.clone() }, NOW);
     assert!(!under_way.released && under_way.suspects.is_none(), "{under_way:?}");
-    // The promotion failed and the token is used up. Only this member knows that yet, so it releases the term.
+    // The promotion failed and the token is used up. Only this member knows that yet, so it releases the
+    // term.
     let failed = decide(&mut memory, &view, NOW);
     assert!(failed.released && failed.suspects == Some(Epoch(2)), "{failed:?}");
 }
@@ -55,10 +56,9 @@ fn a_promotion_is_waited_for_until_it_has_come_to_nothing() {
 #[test]
 fn a1_a_leader_that_hears_of_its_new_term_before_the_answer_does_not_call_it_over() {
     let raised = Record { epoch: Epoch(2), lease_millis: Some(15_000), ..record() };
-    let stopped = Stopped { timeline: Timeline(1), was_standby: false, clean: false, end: None };
-    let view = View { swapping: true, ..view(0, raised, Postgres::Stopped(stopped)) };
+    let view = View { swapping: true, ..view(0, raised, crashed_primary(1)) };
     let mut memory = Memory { led: Some(Epoch(1)), ..Memory::default() };
     assert!(!decide(&mut memory, &view, NOW).released, "it may lead in epoch 2 a moment later");
-    // The answer is lost.
+    // The response is lost.
     assert!(decide(&mut memory, &View { swapping: false, ..view }, NOW).released);
 }

@@ -1,4 +1,4 @@
-//! A standby whose leader no longer has the WAL that it needs, and one that cannot be rewound (S6).
+//! Tests the repair of a standby that needs removed WAL or that cannot be rewound (S6).
 
 use super::*;
 
@@ -12,8 +12,12 @@ impl Lagging {
     fn new(electorate_of: &[u64], postgres: Postgres) -> Self {
         let record = Record { electorates: vec![electorate(0, electorate_of, 1)], ..record() };
         let mut view = view(2, record, postgres);
-        let leads =
-            Announcement { leads: Some(Epoch(1)), rewind_source: true, wal_begins: Some(Lsn(80)), ..said(0) };
+        let leads = Announcement {
+            leads: Some(Epoch(1)),
+            rewind_source: true,
+            wal_begins: Some(Lsn(80)),
+            ..sent_by(0)
+        };
         hear(&mut view, leads);
         let epoch_seen = Some((Epoch(1), NOW.before(Duration::from_secs(60))));
         Self { view, memory: Memory { epoch_seen, ..Memory::default() } }
@@ -45,7 +49,7 @@ fn s6_a_standby_whose_wal_is_removed_is_cloned_anew() {
 
     lagging.view.postgres = not_streaming(50, Some(50), None);
     let decision = lagging.decide();
-    assert_eq!(decision.actions, [Action::Server(ServerAction::Stop { mode: StopMode::Fast })]);
+    assert_eq!(decision.actions, [STOP_FAST]);
     assert!(decision.because.contains(&Reason::WalRemoved { needs: Lsn(50), begins: Lsn(80) }));
 
     lagging.view.postgres = stopped();
@@ -63,7 +67,7 @@ fn a_standby_that_has_what_comes_before_the_leaders_wal_streams() {
         );
     }
     let mut unknown = Lagging::new(&[1], not_streaming(50, Some(50), None));
-    hear(&mut unknown.view, Announcement { leads: Some(Epoch(1)), ..said(0) });
+    hear(&mut unknown.view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
     let decision = unknown.decide();
     assert!(
         matches!(decision.actions[..], [Action::Server(ServerAction::Follow { .. })]),
@@ -77,23 +81,23 @@ fn s6_a_copy_that_an_electorate_counts_on_waits_for_its_leader_first() {
     let decision = lagging.decide();
     assert_eq!(decision.actions, []);
     assert!(decision.because.contains(&Reason::Waiting { what: Awaited::LeaderWithoutMe }), "{decision:?}");
-    // Under `block` the leader may not be able to do without it.
-    lagging.memory.useless_since = Some(NOW.before(lagging.view.settings.shrink_after * 3));
-    assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::Stop { mode: StopMode::Fast })]);
+    // Under `block` the leader may be unable to remove this member, so the wait has a timeout.
+    lagging.memory.cannot_follow_since = Some(NOW.before(lagging.view.settings.shrink_after * 3));
+    assert_eq!(lagging.decide().actions, [STOP_FAST]);
 }
 
 #[test]
 fn s6_a_copy_is_started_again_when_its_leader_is_gone_before_the_clone() {
     let mut lagging = Lagging::new(&[1], not_streaming(50, Some(50), None));
-    assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::Stop { mode: StopMode::Fast })]);
+    assert_eq!(lagging.decide().actions, [STOP_FAST]);
     lagging.view.postgres = stopped();
     lagging.view.peers.clear();
-    assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::StartStandby)]);
+    assert_eq!(lagging.decide().actions, [START_STANDBY]);
 }
 
 #[test]
-fn a_directory_that_rewinds_in_vain_is_cloned_anew() {
-    // Timeline 2 left timeline 1 at 90, and this log went on to 95.
+fn a_directory_is_cloned_again_after_five_failed_rewinds() {
+    // Timeline 2 forked from timeline 1 at 90, and this log continued to 95.
     let mut record = Record { epoch: Epoch(2), timeline: Timeline(2), ..record() };
     record.fork_lsn = Some(Lsn(90));
     record.electorates = vec![electorate(0, &[1], 1)];
@@ -101,8 +105,8 @@ fn a_directory_that_rewinds_in_vain_is_cloned_anew() {
     let mut lagging = Lagging::new(&[], not_streaming(95, Some(95), None));
     lagging.view.record = known(record);
     let leads =
-        Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), rewind_source: true, ..said(0) };
-    hear(&mut lagging.view, Announcement { streams_from: Some(id(0)), record_epoch: Epoch(2), ..said(1) });
+        Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), rewind_source: true, ..sent_by(0) };
+    hear(&mut lagging.view, Announcement { streams_from: Some(id(0)), record_epoch: Epoch(2), ..sent_by(1) });
     hear(&mut lagging.view, leads);
     let mut rewinds = 0;
     for round in 0..20 {
@@ -114,7 +118,7 @@ fn a_directory_that_rewinds_in_vain_is_cloned_anew() {
         *confirmed_at = now;
         lagging.view.postgres = not_streaming(95, Some(95), None);
         let stops = decide(&mut lagging.memory, &lagging.view, now).actions;
-        assert_eq!(stops, [Action::Server(ServerAction::Stop { mode: StopMode::Fast })]);
+        assert_eq!(stops, [STOP_FAST]);
         lagging.view.postgres = stopped();
         match &decide(&mut lagging.memory, &lagging.view, now).actions[..] {
             [Action::Server(ServerAction::Rewind { .. })] => rewinds += 1,
@@ -131,14 +135,14 @@ fn p30_a_standby_that_has_replayed_more_than_its_leader_holds_leaves_the_stream(
     record.remember_term(Some(Timeline(1)));
     let mut lagging = Lagging::new(&[1], not_streaming(50, None, Some(upstream(0, 1))));
     lagging.view.record = known(record);
-    hear(&mut lagging.view, Announcement { leads: Some(Epoch(1)), ..said(0) });
+    hear(&mut lagging.view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
     assert_eq!(lagging.decide().actions, [], "it may be on its way to the new timeline");
-    lagging.memory.parted_since = Some(NOW.before(Duration::from_secs(3)));
+    lagging.memory.diverged_since = Some(NOW.before(Duration::from_secs(3)));
     assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::Seal { below: Epoch(1) })]);
 
     lagging.view.postgres = not_streaming(40, None, Some(upstream(0, 1)));
     assert_eq!(lagging.decide().actions, []);
-    assert_eq!(lagging.memory.parted_since, None);
+    assert_eq!(lagging.memory.diverged_since, None);
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn a_rewound_directory_whose_next_wal_is_removed_is_cloned_anew() {
         assert_eq!(lagging.decide().actions, [], "it may still become consistent");
     }
     lagging.view.rewound_wal_end = Some(Lsn(79));
-    assert_eq!(lagging.decide().actions, [Action::Server(ServerAction::Stop { mode: StopMode::Immediate })]);
+    assert_eq!(lagging.decide().actions, [STOP_IMMEDIATE]);
     lagging.view.postgres = stopped();
     assert!(matches!(lagging.decide().actions[..], [Action::Server(ServerAction::Reclone { .. })]));
 }

@@ -1,24 +1,24 @@
-//! Forced promotions, a paused operator, and old records that somebody restored.
+//! Tests of forced promotions, a paused operator, and records that were restored from a backup.
 
 use super::*;
 use crate::decision::Refusal;
 use crate::record::DataLoss;
 use crate::settings::Forced;
 
-/// `pg-1` is sealed, alone, and 40 bytes behind the leader's announced position. It is forced to lead after `epoch`.
+/// `pg-1` is sealed at 50, hears no peer, and is forced to lead after `epoch`.
 fn asked(epoch: u64) -> View {
     let mut view = candidate(record(), at(1, 50), None);
     view.settings.forced = Some(Forced { member: id(1).name, epoch: Epoch(epoch) });
     view
 }
 
-/// Ten seconds of the same view, after the leader was heard once at 90.
+/// The decision after ten seconds with this view. Before that, the leader announced position 90 once.
 fn ten_seconds(view: &View) -> Decision {
     let mut memory = Memory::default();
     let mut before = view.clone();
     before.peers.clear();
     before.settings.forced = None;
-    hear(&mut before, Announcement { leads: Some(Epoch(1)), flushed: Some(Lsn(90)), ..said(0) });
+    hear(&mut before, Announcement { leads: Some(Epoch(1)), flushed: Some(Lsn(90)), ..sent_by(0) });
     let _ = decide(&mut memory, &before, Instant(NOW.0 - 20_000_000_000));
     let _ = decide(&mut memory, view, Instant(NOW.0 - 10_000_000_000));
     decide(&mut memory, view, NOW)
@@ -32,7 +32,7 @@ fn forced_promotions_are_recorded_with_what_they_give_up() {
         (forced.purpose, forced.record.epoch, forced.record.timeline),
         (Purpose::Force, Epoch(2), Timeline(2))
     );
-    // From here on nothing but this copy is relied on.
+    // From now on, only the forced member's copy counts.
     assert_eq!(forced.record.electorates, [electorate(1, &[], 0)]);
     let loss = DataLoss {
         epoch: Epoch(2),
@@ -69,10 +69,10 @@ fn forced_promotions_wait_for_a_safe_election() {
     let early = decide(&mut memory, &view, NOW.after(Duration::from_millis(2_500)));
     assert_eq!(swap(&early), None);
     assert!(early.because.contains(&Reason::ForceWaits { epoch: Epoch(1) }));
-    // With the other standby's seal at hand the same member wins safely.
+    // With the other standby's seal, the same member wins a safe election.
     let mut safe = asked(1);
     let report = Some(SealReport { sealed_below: Epoch(2), position: at(1, 40) });
-    hear(&mut safe, Announcement { sealed_below: Epoch(2), report, suspects: Some(Epoch(1)), ..said(2) });
+    hear(&mut safe, Announcement { sealed_below: Epoch(2), report, suspects: Some(Epoch(1)), ..sent_by(2) });
     let won = swap(&ten_seconds(&safe)).expect("safe").clone();
     assert_eq!((won.purpose, won.record.data_loss), (Purpose::Win, None));
 }
@@ -88,11 +88,11 @@ fn forced_promotions_are_refused_beside_a_longer_copy_or_a_leader() {
         })
     };
     let mut longer = asked(1);
-    hear(&mut longer, Announcement { flushed: Some(Lsn(60)), ..said(2) });
+    hear(&mut longer, Announcement { flushed: Some(Lsn(60)), ..sent_by(2) });
     let more = Refusal::AnotherHoldsMore { member: id(2), position: at(1, 60) };
     assert_eq!(refused(&longer), Some(more));
     let mut led = asked(1);
-    hear(&mut led, Announcement { leads: Some(Epoch(1)), ..said(0) });
+    hear(&mut led, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
     assert_eq!(refused(&led), Some(Refusal::LeaderServes));
     let mut unfit = asked(1);
     unfit.promise.rewinding = true;
@@ -101,27 +101,27 @@ fn forced_promotions_are_refused_beside_a_longer_copy_or_a_leader() {
 
 #[test]
 fn forced_promotions_that_a_leader_refuses_are_void_for_ever() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100), (2, 100)], Gate::Open);
     let mut view = view(0, record(), postgres);
     view.settings.forced = Some(Forced { member: id(1).name, epoch: Epoch(1) });
-    let decision = decide(&mut Memory::default(), &view, NOW);
+    let decision = first_decision(&view);
     let raised = swap(&decision).expect("ends the epoch that was asked for");
     assert_eq!((raised.purpose, raised.record.epoch), (Purpose::LeadOn, Epoch(2)));
     view.record = known((*raised.record).clone());
-    assert_eq!(swap(&decide(&mut Memory::default(), &view, NOW)), None);
+    assert_eq!(swap(&first_decision(&view)), None);
 }
 
 #[test]
 fn paused_nobody_leaves_for_the_operator_and_elections_go_on() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100), (2, 100)], Gate::Open);
     let mut leader = view(0, record(), postgres);
     leader.settings.leaving.insert(id(0).name);
     for n in [1, 2] {
-        hear(&mut leader, Announcement { flushed: Some(Lsn(100)), ..said(n) });
+        hear(&mut leader, Announcement { flushed: Some(Lsn(100)), ..sent_by(n) });
     }
     for (paused, leaves) in [(false, true), (true, false)] {
         leader.settings.paused = paused;
-        let decision = decide(&mut Memory::default(), &leader, NOW);
+        let decision = first_decision(&leader);
         assert_eq!(swap(&decision).is_some_and(|swap| swap.purpose == Purpose::Handover), leaves);
         assert_eq!(decision.because.contains(&Reason::Paused), paused);
     }
@@ -154,7 +154,7 @@ fn nothing_is_swapped_on_a_record_that_somebody_has_seen_a_later_write_of() {
     shown.generation = 6;
     for (heard, wins) in [(0, true), (6, true), (7, false)] {
         let mut view = candidate(shown.clone(), at(1, 50), Some((Epoch(2), at(1, 40))));
-        let peer = view.peers.get_mut(&id(2).name).expect("heard");
+        let peer = peer_mut(&mut view, 2);
         peer.announcement.record_generation = heard;
         assert_eq!(swap(&decide_late(&view)).is_some(), wins, "write {heard}");
     }
@@ -170,23 +170,22 @@ fn every_change_of_the_record_is_counted_and_a_renewal_is_none() {
 
 #[test]
 fn the_proof_of_a_renewal_starts_nothing() {
-    let postgres = Postgres::Primary(Box::new(primary(&[1, 2], &[(1, 100), (2, 100)], Gate::Open)));
+    let postgres = running_primary(&[(1, 100), (2, 100)], Gate::Open);
     let running = view(0, record(), postgres);
     let mut memory = Memory::default();
     let _ = decide(&mut memory, &running, NOW);
-    // Its Postgres is gone, and a swap of this term that was under way is confirmed only now.
+    // PostgreSQL has crashed, and a pending swap of this term is confirmed only now.
     let same = Swap { expect: Version("7".into()), record: Box::new(record()), purpose: Purpose::Renew };
     memory.won(same.won(Version("8".into())));
-    let stopped = Stopped { timeline: Timeline(1), was_standby: false, clean: false, end: None };
-    let down = view(0, record(), Postgres::Stopped(stopped));
+    let down = view(0, record(), crashed_primary(1));
     assert_eq!(decide(&mut memory, &down, NOW).actions, [], "the others may elect first");
 }
 
 /// An election needs the seals of the electorate's members, even of those that may not lead (patroni#3662).
 #[test]
-fn a_voter_that_may_lead_no_more_seals_and_does_not_stand() {
+fn a_voter_that_is_not_electable_seals_but_does_not_win() {
     let mut view = view(1, record(), standby(None, Some(upstream(0, 1))));
-    hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..said(2) });
+    hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..sent_by(2) });
     view.settings.electable.remove(&id(1).name);
     assert_eq!(decide_late(&view).actions, [Action::Server(ServerAction::Seal { below: Epoch(2) })]);
     let mut sealed = candidate(record(), at(1, 50), Some((Epoch(2), at(1, 40))));

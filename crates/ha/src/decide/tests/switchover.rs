@@ -1,4 +1,4 @@
-//! Planned changes of leader (§4 "planned switchover").
+//! Tests of switchovers (§4 "planned switchover").
 
 use super::*;
 use crate::record::Handover;
@@ -15,9 +15,9 @@ fn a_leader_names_the_successor_that_the_user_prefers_of_those_that_are_near() {
         let mut view = view(0, record(), Postgres::Primary(Box::new(leads)));
         view.settings.leaving.insert(id(0).name);
         view.settings.priorities.extend(preferred.map(|n| (id(n).name, 10)));
-        hear(&mut view, said(1));
-        hear(&mut view, said(2));
-        let decision = decide(&mut Memory::default(), &view, NOW);
+        hear(&mut view, sent_by(1));
+        hear(&mut view, sent_by(2));
+        let decision = first_decision(&view);
         swap(&decision).and_then(|swap| swap.record.handover.clone()?.to)
     };
     let near = 1 << 30;
@@ -28,15 +28,13 @@ fn a_leader_names_the_successor_that_the_user_prefers_of_those_that_are_near() {
 }
 
 #[test]
-fn a_stream_that_ends_in_a_switchover_is_the_leaders_last_word() {
+fn a_standby_seals_when_its_stream_ends_during_a_switchover() {
     let seals = |record: Record, streaming: bool| {
         let Postgres::Standby(streamed) = standby(None, Some(upstream(0, 1))) else { unreachable!() };
         let mut view = view(1, record, Postgres::Standby(Standby { streaming, ..streamed }));
-        hear(&mut view, Announcement { leads: Some(Epoch(1)), ..said(0) });
-        hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..said(2) });
-        decide(&mut Memory::default(), &view, NOW)
-            .actions
-            .contains(&Action::Server(ServerAction::Seal { below: Epoch(2) }))
+        hear(&mut view, Announcement { leads: Some(Epoch(1)), ..sent_by(0) });
+        hear(&mut view, Announcement { suspects: Some(Epoch(1)), ..sent_by(2) });
+        first_decision(&view).actions.contains(&Action::Server(ServerAction::Seal { below: Epoch(2) }))
     };
     assert!(seals(record_in_switchover(Some(1)), false));
     assert!(!seals(record_in_switchover(Some(1)), true), "the last record may still come");
@@ -55,9 +53,9 @@ fn a_member_with_a_backlog_succeeds_only_a_terminating_leader_and_only_as_the_la
         let mut view = view(0, record(), Postgres::Primary(Box::new(leads)));
         view.settings.leaving.insert(id(0).name);
         view.terminating = terminating;
-        hear(&mut view, said(1));
-        hear(&mut view, said(2));
-        swap(&decide(&mut Memory::default(), &view, NOW)).and_then(|swap| swap.record.handover.clone()?.to)
+        hear(&mut view, sent_by(1));
+        hear(&mut view, sent_by(2));
+        swap(&first_decision(&view)).and_then(|swap| swap.record.handover.clone()?.to)
     };
     assert_eq!([named(&[1], false), named(&[1], true)], [Some(id(2).name), Some(id(2).name)]);
     assert_eq!([named(&[1, 2], false), named(&[1, 2], true)], [None, Some(id(1).name)]);

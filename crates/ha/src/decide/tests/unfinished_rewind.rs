@@ -1,8 +1,9 @@
-//! A rewound directory whose leader was replaced before it was consistent (P12).
+//! Tests of an "orphan": a rewound directory whose leader was replaced before it became consistent (P12).
 
 use super::*;
 
-/// `pg-1` was rewound to `pg-0` on timeline 1 and started as its standby. The record now names `pg-2`, on `timeline`.
+/// `pg-1` was rewound to `pg-0` on timeline 1 and started as its standby. The record now names `pg-2`, on
+/// `timeline`.
 fn rewound(timeline: u32, postgres: Postgres) -> View {
     let mut record = record();
     record.epoch = Epoch(2);
@@ -12,9 +13,9 @@ fn rewound(timeline: u32, postgres: Postgres) -> View {
     view.promise.catching_up = Some(Timeline(1));
     view.promise.last_epoch = Epoch(1);
     let leads =
-        Announcement { leads: Some(Epoch(2)), rewind_source: true, record_epoch: Epoch(2), ..said(2) };
+        Announcement { leads: Some(Epoch(2)), rewind_source: true, record_epoch: Epoch(2), ..sent_by(2) };
     hear(&mut view, leads);
-    hear(&mut view, Announcement { streams_from: Some(id(2)), record_epoch: Epoch(2), ..said(0) });
+    hear(&mut view, Announcement { streams_from: Some(id(2)), record_epoch: Epoch(2), ..sent_by(0) });
     view
 }
 
@@ -29,11 +30,8 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
     let decision = decide(&mut memory, &view, NOW);
     assert_eq!(decision.actions, []);
     let due = decision.wake_at.expect("looks again");
-    assert_eq!(
-        decide(&mut memory, &view, due).actions,
-        [Action::Server(ServerAction::Stop { mode: StopMode::Immediate })]
-    );
-    // The term that it was started in goes on: no reason to stop it, however long it takes.
+    assert_eq!(decide(&mut memory, &view, due).actions, [STOP_IMMEDIATE]);
+    // If the server was started in the current term, it may take as long as it needs.
     let mut same = view.clone();
     same.promise.last_epoch = Epoch(2);
     let mut memory = Memory::default();
@@ -43,11 +41,11 @@ fn p12_an_orphan_is_stopped_when_it_had_its_time_and_never_follows() {
 
 #[test]
 fn p12_an_orphan_is_rebuilt_and_not_started() {
-    let decision = decide(&mut Memory::default(), &rewound(2, stopped()), NOW);
+    let decision = first_decision(&rewound(2, stopped()));
     assert!(matches!(decision.actions[..], [Action::Server(ServerAction::Reclone { .. })]), "{decision:?}");
     // A later term on the same timeline has the same log.
-    let decision = decide(&mut Memory::default(), &rewound(1, stopped()), NOW);
-    assert_eq!(decision.actions, [Action::Server(ServerAction::StartStandby)]);
+    let decision = first_decision(&rewound(1, stopped()));
+    assert_eq!(decision.actions, [START_STANDBY]);
 }
 
 #[test]
