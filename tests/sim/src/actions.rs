@@ -1,22 +1,24 @@
-//! How the driver carries out each action: at once, in steps between which it may crash, or as a long act.
+//! Models how the agent's driver executes each action: at once, in steps between which it may crash, or as a
+//! long-running action that blocks all others.
 
 use ha::{
     Action, Bootstrap, Epoch, FenceToken, Gate, Names, Record, RouteAction, ServerAction, ServerActionKind,
     StopMode, Swap, Timeline,
 };
 
-use crate::api_server::Request;
+use crate::api_server::AgentRequest;
 use crate::dice::MS;
 use crate::event::Event;
-use crate::member::{LongAct, Pending, ShortAct, State};
+use crate::member::{LongAct, Member, Pending, PostgresState, ShortAct};
 use crate::world::World;
 
 impl World {
-    /// Begins an action, unless it is under way already.
+    /// Begins an action, unless it is already running or the agent is busy.
     pub(crate) fn order_action(&mut self, m: usize, life: u64, action: Action) {
-        // Drawn for every action, so that a seed makes the same world whatever types the actions have.
+        // Draw both durations for every action, so that later random numbers do not depend on the action's
+        // type.
         let (quick, slow) = (self.dice.millis(1, 40), self.dice.millis(300, 2500));
-        let agent = self.members.get_mut(m).and_then(|member| member.agent_mut(life));
+        let agent = self.agent_mut(m, life);
         if agent.is_none_or(|agent| agent.busy.is_some()) {
             return;
         }
@@ -28,36 +30,36 @@ impl World {
     }
 
     fn request_swap(&mut self, m: usize, life: u64, swap: Swap) {
-        let agent = self.members.get_mut(m).and_then(|member| member.agent_mut(life));
+        let agent = self.agent_mut(m, life);
         if agent.is_none_or(|agent| agent.pending.is_some()) {
             return;
         }
-        let id = self.send_request(m, life, Request::Swap(swap.clone()));
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) {
+        let id = self.send_request(m, life, AgentRequest::Swap(swap.clone()));
+        if let Some(agent) = self.agent_mut(m, life) {
             agent.pending = Some(Pending { id, swap });
         }
     }
 
     fn request_route(&mut self, m: usize, life: u64, action: RouteAction) {
         let Some(member) = self.members.get_mut(m) else { return };
-        let Some(boot) = member.pod.as_ref().map(|pod| pod.boot) else { return };
+        let Some(boot) = member.boot() else { return };
         let Some(agent) = member.agent_mut(life) else { return };
         let request = match action {
             RouteAction::Publish { epoch } => {
                 if !agent.doing.insert(ShortAct::Publish) {
                     return;
                 }
-                Request::Publish { epoch, boot }
+                AgentRequest::Publish { epoch, boot }
             }
-            RouteAction::Retract => Request::Retract { boot },
+            RouteAction::Retract => AgentRequest::Retract { boot },
         };
         self.send_request(m, life, request);
     }
 
-    /// `quick` and `slow`: how long a short and a long act takes this time.
+    /// `quick` and `slow` are the durations of a short and a long action.
     fn begin_server_action(&mut self, m: usize, life: u64, action: ServerAction, quick: u64, slow: u64) {
         let Some(member) = self.members.get_mut(m) else { return };
-        let down = member.pod.as_ref().is_some_and(|pod| matches!(pod.state, State::Down));
+        let down = member.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down));
         let short = ShortAct::Server(action.kind());
         if member.agent_mut(life).is_none_or(|agent| agent.doing.contains(&short)) {
             return;
@@ -136,7 +138,7 @@ impl World {
     }
 
     fn set_busy(&mut self, m: usize, life: u64, act: LongAct) {
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) {
+        if let Some(agent) = self.agent_mut(m, life) {
             agent.busy = Some(act);
         }
     }
@@ -147,7 +149,7 @@ impl World {
     }
 
     fn begin_short(&mut self, m: usize, life: u64, action: ServerAction, quick: u64, slow: u64) {
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) {
+        if let Some(agent) = self.agent_mut(m, life) {
             agent.doing.insert(ShortAct::Server(action.kind()));
             if let ServerAction::SetNames { names } = &action {
                 agent.names_ordered = Some(names.clone());
@@ -161,7 +163,7 @@ impl World {
         self.later(delay, Event::Done { m, agent: life, action: Box::new(action) });
     }
 
-    /// The data directory is removed.
+    /// 209
     fn wipe_data(&mut self, m: usize) {
         self.judge_wiped(m);
         if let Some(member) = self.members.get_mut(m) {
@@ -174,11 +176,10 @@ impl World {
     fn keep_won(&mut self, m: usize, fence: &FenceToken, timeline: Timeline) -> bool {
         let Some(member) = self.members.get_mut(m) else { return false };
         let Some(pod) = &member.pod else { return false };
-        let known = pod.agent.as_ref().and_then(|agent| agent.known.as_ref()).map(|known| &known.record);
         let leads = |record: &&Record| {
             record.epoch == fence.epoch() && record.leader.as_ref().is_some_and(|it| it.boot == pod.boot)
         };
-        let Some(record) = known.filter(leads).cloned() else { return false };
+        let Some(record) = member.known_record().filter(leads).cloned() else { return false };
         member.promise.last_epoch = fence.epoch();
         member.promise.last_timeline = timeline;
         member.promise.led.clone_from(&record.leader);
@@ -205,8 +206,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Plants a history file for every timeline between the present and the new one, so that PostgreSQL chooses
-    /// the new one (P11).
+    /// Plants a history file for every timeline between the present and the new one, so that PostgreSQL
+    /// chooses the new one (P11).
     pub(crate) fn plant(&mut self, m: usize, timeline: Timeline) {
         let plant = self.world_rules.plant_timelines;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -218,7 +219,8 @@ impl World {
         }
     }
 
-    /// The files are planted and the names are written: closes the gate and promotes.
+    /// The second step of a promotion, after the history files and the names are written: closes the gate and
+    /// tells PostgreSQL to promote.
     pub(crate) fn tell_postgres_to_promote(&mut self, m: usize, life: u64, timeline: u32, names: Names) {
         let close = self.world_rules.close_gate;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -230,14 +232,14 @@ impl World {
             data.gate_open = !close;
         }
         self.promote(m, timeline, names);
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) {
-            // Tells the others at once that they can attach.
+        if let Some(agent) = self.agent_mut(m, life) {
+            // Announce at once, so that the standbys can attach.
             agent.announced = 0;
         }
         self.wake_agent(m);
     }
 
-    /// Whether the present copy is intact and an electorate counts on it.
+    /// Whether this copy must be kept during a new clone, because it is intact and an electorate names it.
     fn stays_until_replaced(&self, m: usize) -> bool {
         let Some(member) = self.members.get(m) else { return false };
         let whole =
@@ -251,9 +253,8 @@ impl World {
         let (record, disk, now) = (self.id(), self.dice.millis(1, 20), self.now);
         let keeps = self.world_rules.keep_before_names;
         let Some(member) = self.members.get_mut(m) else { return };
-        let known =
-            member.pod.as_ref().and_then(|pod| Some(pod.agent.as_ref()?.known.as_ref()?.record.clone()));
-        let boot = member.pod.as_ref().map(|pod| pod.boot);
+        let known = member.known_record().cloned();
+        let boot = member.boot();
         let unanswered = member.unanswered_until > now;
         let Some(agent) = member.agent_mut(life) else { return };
         let needs_session = matches!(
@@ -265,7 +266,7 @@ impl World {
         );
         let short = ShortAct::Server(action.kind());
         if needs_session && unanswered {
-            // No session can begin.
+            // PostgreSQL accepts no new session, so the action fails.
             agent.doing.remove(&short);
             return;
         }
@@ -296,14 +297,13 @@ impl World {
                 }
                 agent.doing.remove(&short);
                 if keeps {
-                    // From now on these members acknowledge commits, so the record that names them must outlive
-                    // this agent (§2).
+                    // The new standbys acknowledge commits from now on, so the record that names them must be
+                    // on disk first (§2).
                     if member.full_until > now {
                         return;
                     }
-                    let id = member.id();
-                    if let (Some(known), Some(boot)) = (known, boot) {
-                        member.promise.keep(&known, &id, boot);
+                    if let Some(known) = known {
+                        member.keep_record(&known);
                     }
                 }
                 let Some(member) = self.members.get(m) else { return };
@@ -349,14 +349,13 @@ impl World {
                     && member.standby().is_some_and(|standby| standby.promoting.is_none())
                 {
                     member.promise.last_epoch = upstream.epoch;
-                    let id = member.id();
-                    if let (Some(known), Some(boot)) = (known, boot) {
-                        member.promise.keep(&known, &id, boot);
+                    if let Some(known) = known {
+                        member.keep_record(&known);
                     }
                     self.attach(m, upstream);
                 }
             }
-            // These end at once, or by events of their own.
+            // These actions finish at once or through their own events.
             ServerAction::WipeUnrecorded
             | ServerAction::StartStandby
             | ServerAction::StartPrimary { .. }
@@ -367,7 +366,7 @@ impl World {
     }
 
     pub(crate) fn write_seal_promise(&mut self, m: usize, life: u64, below: u64) {
-        let standby = self.members.get(m).and_then(crate::member::Member::standby);
+        let standby = self.members.get(m).and_then(Member::standby);
         let receives = standby.is_some_and(|standby| standby.conn.is_some() && standby.upstream.is_none());
         if receives && self.world_rules.seal_stops_stream {
             // The promise is written only after the stream has surely ended.
@@ -383,10 +382,10 @@ impl World {
             return;
         }
         member.promise.sealed_below = member.promise.sealed_below.max(Epoch(below));
-        // A life that has stopped its Postgres cleanly and sealed itself leads no more.
+        // A primary that has stopped cleanly and sealed itself can never lead again in this life.
         let ended = member.data.as_ref().is_some_and(|data| data.clean && !data.was_standby)
-            && member.pod.as_ref().is_some_and(|pod| matches!(pod.state, State::Down));
-        let boot = member.pod.as_ref().map(|pod| pod.boot);
+            && member.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down));
+        let boot = member.boot();
         if let Some(led) = member.promise.led.as_mut().filter(|led| ended && Some(led.boot) == boot) {
             led.stopped = true;
         }

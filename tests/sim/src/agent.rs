@@ -1,23 +1,24 @@
-//! The driver around `decide`: it builds the view, begins the actions, and talks to peers and the API server.
+//! Models the agent's driver around `decide`: it builds the view, begins the actions, and exchanges
+//! announcements with its peers.
+
+mod api_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ha::{
-    Announcement, Bootstrap, Decision, Gate, Lsn, MemberName, Memory, Names, Peer, Postgres, Primary,
-    Purpose, RecordView, Route, Standby, Stopped, Timeline, Version, View, Walsender,
+    Announcement, Decision, Gate, Lsn, MemberName, Memory, Names, Peer, Postgres, Primary, RecordView, Route,
+    Standby, Stopped, Timeline, View, Walsender,
 };
 
-use crate::api_server::{Hidden, Request, Response};
+use crate::api_server::Hidden;
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
-use crate::member::{Agent, LongAct, Member, ShortAct, State};
+use crate::member::{Agent, LongAct, Member, PostgresState, Sender, StandbyState};
 use crate::replay;
 use crate::world::World;
 
 const HEARTBEAT: u64 = 200 * MS;
-const POLL: u64 = SECOND;
-const API_TIMEOUT: u64 = 2 * SECOND;
 
 fn lsn(end: usize) -> Lsn {
     Lsn(end as u64)
@@ -32,11 +33,11 @@ impl World {
             return;
         }
         running.beat = now;
-        // Half of the agents died before they had told the supervisor.
+        // In half of the cases, the previous agent died before it gave its lease time to the supervisor.
         let lease_from = running.lease_from.filter(|_| !Dice::new(self.seed ^ life).permille(500));
-        // PostgreSQL may answer it before or after the API server does.
-        let runs = !matches!(running.state, State::Down);
-        let looked = if runs { now + Dice::new(self.seed ^ life).millis(0, 150) } else { now };
+        // A running PostgreSQL may answer the new agent before or after the API server does.
+        let runs = !matches!(running.state, PostgresState::Down);
+        let first_answer_at = if runs { now + Dice::new(self.seed ^ life).millis(0, 150) } else { now };
         running.agent = Some(Agent {
             life,
             memory: Memory::with_rules(rules).resumed(lease_from),
@@ -46,7 +47,7 @@ impl World {
             hidden: None,
             hidden_by: 0,
             kept: None,
-            nudged: 0,
+            wakeup_at: 0,
             log: self.logs.then(|| replay::line(&ha::decision_log::Line::Started { lease_from })),
             peers: BTreeMap::new(),
             route: None,
@@ -56,28 +57,27 @@ impl World {
             decision: Decision::default(),
             announced: 0,
             asked: 0,
-            looked,
+            first_answer_at,
             next_tick: now,
         });
         self.say(|| format!("pg-{m} agent starts"));
         self.later(0, Event::Tick { m, agent: life });
-        self.later(looked - now, Event::Tick { m, agent: life });
-        // The driver does the same: if an agent died while sealing, the standby does not stream and nobody has
-        // found the end of its log.
-        let unmeasured =
-            |standby: &crate::member::StandbyState| standby.upstream.is_none() && standby.end.is_none();
+        self.later(first_answer_at - now, Event::Tick { m, agent: life });
+        // If the previous agent died while sealing, the standby neither streams nor knows the end of its log.
+        // Search for the end again, as the real driver does.
+        let unmeasured = |standby: &StandbyState| standby.upstream.is_none() && standby.end.is_none();
         if self.members.get(m).and_then(Member::standby).is_some_and(unmeasured) {
             self.measure_end_of_log(m);
         }
     }
 
-    /// Runs a turn of this agent soon, because something changed.
+    /// Schedules a decision of this agent, because something changed.
     pub fn wake_agent(&mut self, m: usize) {
-        let at = self.now + MS / 2;
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
+        let (now, at) = (self.now, self.now + MS / 2);
+        let Some(pod) = self.pod_mut(m) else { return };
         let Some(agent) = &mut pod.agent else { return };
-        if agent.nudged <= self.now {
-            agent.nudged = at;
+        if agent.wakeup_at <= now {
+            agent.wakeup_at = at;
             let agent = agent.life;
             self.queue.push(at, Event::Tick { m, agent });
         }
@@ -122,7 +122,7 @@ impl World {
             peers: agent.peers.clone(),
             route,
             swapping: agent.pending.is_some(),
-            // The view shows PostgreSQL as busy for as long.
+            // Not needed here: the view shows PostgreSQL as busy during a promotion.
             promoting: false,
             promotion_moved_at: None,
             rewound_wal_end: member
@@ -142,30 +142,30 @@ impl World {
         if member.pg_frozen.max(member.unanswered_until) > self.now {
             return Postgres::Unknown { why: "no answer".to_owned() };
         }
-        if pod.agent.as_ref().is_some_and(|agent| agent.looked > self.now) {
+        if pod.agent.as_ref().is_some_and(|agent| agent.first_answer_at > self.now) {
             return Postgres::Unknown { why: "not looked at yet".to_owned() };
         }
         match &pod.state {
-            State::Down => Postgres::Stopped(Stopped {
-                // The timeline of the log counts, although no checkpoint has written it to the control file
-                // yet.
+            PostgresState::Down => Postgres::Stopped(Stopped {
+                // For a primary, use the timeline of the log, even if no checkpoint has written it to the
+                // control file yet.
                 timeline: Timeline(if data.was_standby { data.control } else { data.wal.timeline().0 }),
                 was_standby: data.was_standby,
                 clean: data.clean,
                 end: (data.clean && !data.was_standby).then(|| data.wal.position()),
             }),
-            State::Starting(_) => Postgres::Starting,
-            State::Standby(standby) if standby.promoting.is_some() => Postgres::Starting,
-            State::Standby(_) if data.wal.end() < data.consistent_at => Postgres::Starting,
-            State::Standby(standby)
+            PostgresState::Starting(_) => Postgres::Starting,
+            PostgresState::Standby(standby) if standby.promoting.is_some() => Postgres::Starting,
+            PostgresState::Standby(_) if data.wal.end() < data.consistent_at => Postgres::Starting,
+            PostgresState::Standby(standby)
                 if standby.silent_until > self.now && !self.world_rules.act_without_session =>
             {
                 Postgres::Starting
             }
-            State::Standby(standby) => Postgres::Standby(Standby {
+            PostgresState::Standby(standby) => Postgres::Standby(Standby {
                 timeline: data.wal.timeline(),
                 upstream: standby.upstream.clone(),
-                // Without this rule nobody checks whether a walreceiver is left.
+                // With `seal_stops_stream` off, the agent overlooks a lingering walreceiver.
                 streaming: standby.conn.is_some()
                     && (standby.upstream.is_some() || self.world_rules.seal_stops_stream),
                 received: standby.received.map(lsn),
@@ -175,13 +175,13 @@ impl World {
                 gate: if data.gate_open { Gate::Open } else { Gate::Closed },
                 answers: standby.silent_until <= self.now,
             }),
-            State::Primary(primary) => {
+            PostgresState::Primary(primary) => {
                 let names = match &primary.next_names {
                     Some(_) if self.world_rules.names_surely_in_force => Names::Unknown,
                     Some(next) => next.clone(),
                     None => primary.names.clone(),
                 };
-                let walsender = |sender: &crate::member::Sender| Walsender {
+                let walsender = |sender: &Sender| Walsender {
                     streaming: true,
                     flushed: sender.flushed.map(lsn),
                     replayed: None,
@@ -210,7 +210,7 @@ impl World {
         };
         let clock = member.clock(now);
         let Some(view) = self.view(m) else { return };
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
+        let Some(agent) = self.agent_mut(m, life) else { return };
         let decision = ha::decide(&mut agent.memory, &view, clock);
         let changed = agent.decision.because != decision.because
             || agent.decision.suspects != decision.suspects
@@ -233,8 +233,8 @@ impl World {
         for action in decision.actions.clone() {
             self.order_action(m, life, action);
         }
-        // The driver's upkeep does the same: it searches again for an end that was not found.
-        let unmeasured = |standby: &crate::member::StandbyState| {
+        // Like the real driver, repeat a search for the end of the log that found nothing.
+        let unmeasured = |standby: &StandbyState| {
             standby.upstream.is_none()
                 && standby.end.is_none()
                 && now.saturating_sub(standby.measured_at) > 2 * SECOND
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    /// The driver does this once after each start as a primary.
+    /// Reads the next transaction id, once after each start as a primary.
     fn read_fence_xid(&mut self, m: usize) {
         let now = self.now;
         let answers = |member: &&mut Member| member.pg_frozen.max(member.unanswered_until) <= now;
@@ -277,7 +277,7 @@ impl World {
     /// Sends an announcement at every change and heartbeat.
     fn announce(&mut self, m: usize, life: u64, changed: bool, clock: ha::Instant, view: &View) {
         let now = self.now;
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
+        let Some(agent) = self.agent_mut(m, life) else { return };
         if !changed && now.saturating_sub(agent.announced) < HEARTBEAT {
             return;
         }
@@ -302,7 +302,7 @@ impl World {
             if peer.zombie && peer.pod.is_none() {
                 continue;
             }
-            // Nobody listens there, so the connection is refused.
+            // The peer has no pod, so the connection is refused.
             if peer.pod.is_none() && self.net.passes(to, m) && self.dice.permille(700) {
                 let peer = peer.name.clone();
                 self.later(delay, Event::Refused { m, agent: life, peer });
@@ -313,7 +313,7 @@ impl World {
     }
 
     pub(crate) fn note_refused_connection(&mut self, m: usize, life: u64, name: &MemberName) {
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
+        let Some(agent) = self.agent_mut(m, life) else { return };
         if let Some(peer) = agent.peers.get_mut(name)
             && !peer.refused
         {
@@ -331,7 +331,7 @@ impl World {
         if me == said.member.name {
             return;
         }
-        let Some(boot) = member.pod.as_ref().map(|pod| pod.boot) else { return };
+        let Some(boot) = member.boot() else { return };
         let Some(agent) = member.agent_mut(life) else { return };
         let known = agent.peers.get(&said.member.name);
         if known.is_some_and(|known| {
@@ -358,224 +358,6 @@ impl World {
         );
         if news {
             self.wake_agent(to);
-        }
-    }
-
-    pub(crate) fn send_request(&mut self, m: usize, life: u64, request: Request) -> u64 {
-        let id = self.id();
-        let mut delay = self.dice.millis(1, 25);
-        if self.dice.permille(self.api.late) {
-            delay = self.dice.millis(1000, 6000);
-        }
-        let sent = self.now;
-        let answered = self.net.api.get(m).copied().unwrap_or(false) && !self.api.down;
-        if answered {
-            if self.dice.permille(self.api.repeats) {
-                let again = delay + self.dice.millis(1, 400);
-                let request = Box::new(request.clone());
-                self.later(again, Event::Request { m, agent: life, id, sent, request });
-            }
-            self.later(delay, Event::Request { m, agent: life, id, sent, request: Box::new(request) });
-        }
-        self.later(API_TIMEOUT, Event::Timeout { m, agent: life, id });
-        id
-    }
-
-    fn poll_api_server(&mut self, m: usize, life: u64) {
-        let now = self.now;
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
-        if agent.asked == 0 || now.saturating_sub(agent.asked) >= POLL {
-            agent.asked = now;
-            self.send_request(m, life, Request::Get);
-            self.label_next_pod(m, life);
-        }
-    }
-
-    pub(crate) fn handle_request(&mut self, m: usize, agent: u64, id: u64, sent: u64, request: Request) {
-        // A restore restarts the API server, which forgets earlier requests.
-        if self.api.down || sent < self.api.restored_at {
-            return;
-        }
-        if self.dice.permille(self.api.refuses) {
-            let delay = self.dice.millis(1, 25);
-            self.later(
-                delay,
-                Event::Response { m, agent, id, sent, response: Box::new(Response::Refused { id }) },
-            );
-            return;
-        }
-        let hidden = self.api.hidden;
-        let mut late = None;
-        let response = match request {
-            Request::Get | Request::Swap(_) if hidden.is_some() => {
-                Response::Hidden(hidden.unwrap_or(Hidden::Missing))
-            }
-            Request::Get => Response::State {
-                record: self.api.record.clone(),
-                version: self.api.version,
-                route: self.api.route,
-            },
-            Request::Swap(swap) => {
-                let mut expected = swap.expect == self.api.name(self.api.version);
-                if !self.world_rules.snapshot_version {
-                    // Without this rule, agents share a "newest version", which another reader may have
-                    // refreshed (patroni#3718).
-                    let known = self.members.get(m).and_then(|member| {
-                        member
-                            .pod
-                            .as_ref()?
-                            .agent
-                            .as_ref()
-                            .filter(|known| known.life == agent)?
-                            .known
-                            .as_ref()
-                    });
-                    expected |= known.is_some_and(|known| known.version == self.api.version);
-                }
-                if expected || !self.world_rules.compare_and_swap {
-                    self.judge_swapped(m, &swap);
-                    let old = std::mem::replace(&mut self.api.record, (*swap.record).clone());
-                    self.api.backups.push((old, self.api.version));
-                    self.api.version += 1;
-                    late = self.on_record_written(m, swap.purpose);
-                    match swap.purpose {
-                        Purpose::Win | Purpose::Force => self.on_win(m),
-                        Purpose::CommitEpoch => self.on_epoch_committed(m),
-                        Purpose::Widen => self.on_electorate_changed(m, true),
-                        Purpose::Narrow => self.on_electorate_changed(m, false),
-                        Purpose::Renew => late = late.or(self.on_lease_renewed(m)),
-                        Purpose::Bootstrap | Purpose::LeadOn | Purpose::Handover => {}
-                    }
-                    self.send_watch_events();
-                    Response::Swapped { swap, version: self.api.version }
-                } else {
-                    Response::Conflict { record: self.api.record.clone(), version: self.api.version }
-                }
-            }
-            Request::Publish { epoch, boot } => {
-                let guarded = self.api.route.is_none_or(|(known, _)| known <= epoch);
-                if guarded || !self.world_rules.route_guard {
-                    self.judge_published(epoch);
-                    self.api.route = Some((epoch, boot));
-                }
-                Response::Route { route: self.api.route }
-            }
-            Request::Retract { boot } => {
-                // The route keeps its epoch, which still guards it (S5).
-                if let Some((epoch, _)) = self.api.route.filter(|(_, known)| *known == boot) {
-                    self.api.route = Some((epoch, ha::Boot(0)));
-                }
-                Response::Route { route: self.api.route }
-            }
-            Request::Label { boot, role } => self.apply_label(boot, role),
-        };
-        let delay = late.unwrap_or(self.dice.millis(1, 25));
-        let reached = self.net.api.get(m).copied().unwrap_or(false) && !self.is_deaf(m);
-        if reached && !self.dice.permille(self.api.lost_answers) {
-            self.later(delay, Event::Response { m, agent, id, sent, response: Box::new(response) });
-        }
-    }
-
-    pub(crate) fn handle_response(&mut self, m: usize, life: u64, id: u64, sent: u64, response: Response) {
-        let name = match &response {
-            Response::State { version, .. } | Response::Swapped { version, .. } => self.api.name(*version),
-            _ => Version(String::new()),
-        };
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
-        match response {
-            Response::Hidden(why) => {
-                agent.hidden = Some(why);
-                agent.hidden_by = agent.hidden_by.max(id);
-                // The driver does the same: when a read shows no record, it gives up a swap of unknown outcome.
-                agent.pending = agent.pending.take().filter(|pending| pending.id != id && pending.id != 0);
-            }
-            // This read was sent before the one that missed the record, so it says nothing new.
-            Response::State { .. } if id < agent.hidden_by => {}
-            Response::Refused { id } => {
-                agent.doing.remove(&ShortAct::Publish);
-                agent.doing.remove(&ShortAct::Label);
-                if let Some(pending) = agent.pending.as_mut().filter(|pending| pending.id == id) {
-                    pending.id = 0;
-                    agent.asked = 0;
-                }
-            }
-            Response::State { record, version, route } => {
-                agent.hidden = None;
-                agent.route = Some(route);
-                // The outcome was unknown until this read. If the record has our content, the swap took effect.
-                let resolved = agent.pending.as_ref().is_some_and(|pending| pending.id == 0);
-                if resolved && let Some(pending) = agent.pending.take() {
-                    let ours = *pending.swap.record == record && pending.swap.expect != name;
-                    if ours {
-                        self.take_won_swap(m, life, pending.swap, name);
-                    }
-                }
-                self.learn_record(m, life, &record, version, sent);
-            }
-            Response::Swapped { swap, version } => {
-                if agent.pending.as_ref().is_some_and(|pending| pending.id == id) {
-                    agent.pending = None;
-                    agent.hidden = None;
-                    let record = (*swap.record).clone();
-                    self.take_won_swap(m, life, swap, name);
-                    self.learn_record(m, life, &record, version, sent);
-                }
-            }
-            Response::Conflict { record, version } => {
-                // The conflict may come from our own earlier write. The next read tells (§2).
-                if let Some(pending) = agent.pending.as_mut().filter(|pending| pending.id == id) {
-                    pending.id = 0;
-                    agent.asked = 0;
-                }
-                self.learn_record(m, life, &record, version, sent);
-            }
-            Response::Route { route } => {
-                agent.route = Some(route);
-                agent.doing.remove(&ShortAct::Publish);
-            }
-            Response::Labelled => {
-                agent.doing.remove(&ShortAct::Label);
-            }
-        }
-        self.wake_agent(m);
-    }
-
-    fn take_won_swap(&mut self, m: usize, life: u64, swap: ha::Swap, version: Version) {
-        let bootstrap = swap.purpose == Purpose::Bootstrap;
-        if swap.purpose == Purpose::Renew {
-            self.on_late_answer(m);
-        }
-        self.say(|| format!("pg-{m} knows that its {:?} was won", swap.purpose));
-        self.judge_heard(m, &swap);
-        let Some(member) = self.members.get_mut(m) else { return };
-        if bootstrap {
-            member.promise.bootstrap = Bootstrap::Member;
-        }
-        if let Some(agent) = member.agent_mut(life) {
-            agent.memory.wrote(&swap.record);
-            if let Some(log) = &mut agent.log {
-                log.push_str(&replay::line(&ha::decision_log::Line::Wrote { record: &swap.record }));
-            }
-            let fence = swap.won(version);
-            if let Some(log) = &mut agent.log {
-                log.push_str(&replay::line(&ha::decision_log::Line::Won { fence: &fence }));
-            }
-            agent.memory.won(fence);
-            let kept = agent.memory.lease_from();
-            if let Some(pod) = &mut member.pod {
-                pod.lease_from = kept;
-            }
-        }
-    }
-
-    pub(crate) fn give_up_request(&mut self, m: usize, life: u64, id: u64) {
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
-        agent.doing.remove(&ShortAct::Publish);
-        agent.doing.remove(&ShortAct::Label);
-        if let Some(pending) = agent.pending.as_mut().filter(|pending| pending.id == id) {
-            pending.id = 0;
-            agent.asked = 0;
-            self.wake_agent(m);
         }
     }
 }

@@ -1,15 +1,14 @@
-//! The API server: the record with its compare-and-swap, the write route, and the labels of pods.
+//! The state of the simulated API server (the record, the write route and pod labels) and its messages.
 
 use std::collections::BTreeMap;
 
-use ha::{Boot, Epoch, Record, Swap, Version};
+use ha::{Boot, Epoch, Handover, MemberName, Record, Swap, Version};
 
 use crate::labels::Role;
 
-/// A request of an agent.
 #[derive(Debug, Clone)]
-pub enum Request {
-    /// A fresh read of record and route.
+pub enum AgentRequest {
+    /// Read the record and the write route.
     Get,
     /// A compare-and-swap on the record.
     Swap(Swap),
@@ -27,7 +26,6 @@ pub enum Request {
     },
 }
 
-/// An answer to an agent.
 #[derive(Debug, Clone)]
 pub enum Response {
     State {
@@ -46,7 +44,7 @@ pub enum Response {
         swap: Swap,
         version: u64,
     },
-    /// The version differed. This is the present record.
+    /// The version differed. The response carries the current record.
     Conflict {
         record: Record,
         version: u64,
@@ -61,32 +59,32 @@ pub enum Response {
 /// Why there is no readable record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hidden {
-    /// Somebody deleted the record.
+    /// The record was deleted.
     Missing,
-    /// Somebody edited it.
+    /// The record was edited by hand.
     Tampered,
 }
 
 #[derive(Debug)]
 pub struct ApiServer {
-    /// Somebody deleted or edited the record. `record` keeps the old content for the human who restores it.
+    /// Set while the record is deleted or edited. `record` keeps the old content for a human to restore.
     pub hidden: Option<Hidden>,
-    /// The version of the empty object that replaces a deleted record until it is restored.
+    /// The version of the empty Lease that replaces a deleted record until the record is restored.
     pub place: Option<u64>,
-    /// The newest record, while a restored older one is in its place.
+    /// The newest record, while a restored older one has replaced it.
     pub newest: Option<Record>,
     /// Backups of the record, with their versions.
     pub backups: Vec<(Record, u64)>,
-    /// Requests that are answered with 429 or 500, in a thousand.
+    /// Per mille of requests that are answered with 429 or 500.
     pub refuses: u64,
-    /// Requests that take effect only after the client gave up, in a thousand.
+    /// Per mille of requests that are delayed by seconds, often until after the client gave up.
     pub late: u64,
-    /// Requests that a proxy repeats, in a thousand.
+    /// Per mille of requests that a proxy repeats.
     pub repeats: u64,
-    /// Watch events that are late by seconds, in a thousand; half of them never come.
+    /// Per mille of watch events that are delayed by seconds. Half of these never arrive.
     pub lags: u64,
     pub record: Record,
-    /// Its version, which counts all writes and restores.
+    /// The record's version, which counts all writes and restores.
     pub version: u64,
     /// For each restored version, the older version whose `resourceVersion` it has again.
     pub restored: BTreeMap<u64, u64>,
@@ -94,17 +92,31 @@ pub struct ApiServer {
     pub restored_at: u64,
     /// The write route: its epoch, and the boot that it points at.
     pub route: Option<(Epoch, Boot)>,
-    /// The labels of pods.
     pub labels: BTreeMap<Boot, Role>,
-    /// It answers nobody.
     pub down: bool,
-    /// Requests that take effect and are not answered, in a thousand.
+    /// Per mille of requests that take effect but get no response.
     pub lost_answers: u64,
     /// Members whose requests take effect but are not answered, and until when.
     pub deaf: BTreeMap<usize, u64>,
 }
 
 impl ApiServer {
+    /// Stops refusing, delaying, repeating and losing requests, responses and watch events.
+    pub(crate) fn make_reliable(&mut self) {
+        self.lost_answers = 0;
+        self.refuses = 0;
+        self.late = 0;
+        self.repeats = 0;
+        self.lags = 0;
+    }
+
+    /// Asks for a switchover by editing the record, as a user's command does.
+    pub(crate) fn request_switchover(&mut self, to: Option<MemberName>) {
+        self.record.handover = Some(Handover { to });
+        self.record.generation += 1;
+        self.version += 1;
+    }
+
     /// The `resourceVersion` that clients see. After a restore it is the old one.
     pub fn name(&self, version: u64) -> Version {
         Version(self.restored.get(&version).unwrap_or(&version).to_string())

@@ -1,4 +1,5 @@
-//! `matriarch-sim`: runs seeds, replays or shrinks one, switches rules off one at a time, or replays an agent's log.
+//! The command line of `matriarch-sim`: runs seeds, replays or shrinks one, switches rules off one at a time,
+//! or replays an agent's decision log.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,13 +29,13 @@ struct Arguments {
     /// Replay one seed with a readable trace.
     #[arg(long)]
     seed: Option<u64>,
-    /// With --seed: leave faults out until it passes, and print those that are needed.
+    /// With --seed: find a small set of faults with which the seed still fails, and print it.
     #[arg(long)]
     shrink: bool,
-    /// Switch these rules off.
+    /// Switch off the rules with these mutation names.
     #[arg(long, value_delimiter = ',')]
     mutation: Vec<String>,
-    /// Switch each rule off in turn, or those of --mutation, and say what catches it.
+    /// Switch off each rule in turn, or only those of --mutation, and report which invariant fails.
     #[arg(long)]
     mutations: bool,
     /// With --mutations: print the table as Markdown.
@@ -46,40 +47,41 @@ struct Arguments {
     /// With --mutations: fail if the table in the document is out of date.
     #[arg(long)]
     check: bool,
-    /// With --mutations: only rules of safety, which need few seeds.
+    /// With --mutations: test only the safety rules, which need few seeds.
     #[arg(long)]
     safety: bool,
     /// The document that holds the table of mutations.
     #[arg(long, default_value = "docs/protocol-tests.md")]
     document: PathBuf,
-    /// Feed an agent's decision log to the same code: does it decide the same?
+    /// Replay an agent's decision log and check that this code makes the same decisions.
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
     /// Run one scenario and print its transcript.
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
-    /// Nothing breaks (L2, L3).
+    /// Inject no faults (L2, L3).
     #[arg(long)]
     calm: bool,
-    /// Use asynchronous mode. Checks for one primary at a time (A1), losses beyond `maxLag` (A2, A3), and recovery.
+    /// Use asynchronous mode. Checks for one primary at a time (A1), losses beyond `maxLag` (A2, A3), and
+    /// recovery.
     #[arg(long)]
     asynchronous: bool,
-    /// These kinds of faults come much more often.
+    /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',')]
     focus: Vec<String>,
     /// Print a digest of each seed's events, to compare two runs.
     #[arg(long)]
     digest: bool,
-    /// Go on after the first failing seed.
+    /// Continue after the first failing seed.
     #[arg(long)]
     keep_going: bool,
-    /// Threads.
+    /// The number of threads. Defaults to the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
 }
 
 impl Arguments {
-    /// The command that replays one of these seeds, in a world of the same kind.
+    /// The command that replays this seed with the same options.
     fn command_for(&self, seed: u64) -> String {
         let mut command = format!("cargo xtask sim --seed {seed}");
         for (flag, given) in [("--calm", self.calm), ("--asynchronous", self.asynchronous)] {
@@ -96,7 +98,6 @@ impl Arguments {
     }
 }
 
-/// Does what the command line asks for.
 pub(crate) fn run_task() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     if let Some(file) = &arguments.replay {
@@ -163,7 +164,7 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: Kin
         |outcome| outcome.violation.is_some() && !arguments.keep_going,
     );
     let sum =
-        |value: fn(&sim::Outcome) -> u64| outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>();
+        |value: fn(&sim::SeedOutcome) -> u64| outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>();
     let failed = sum(|outcome| u64::from(outcome.violation.is_some()));
     let hours = sim::dice::seconds(sum(|outcome| outcome.simulated)) / 3600.0;
     println!(
@@ -261,7 +262,7 @@ fn mutations(arguments: &Arguments) -> anyhow::Result<()> {
     }
     if arguments.write {
         let document = std::fs::read_to_string(&arguments.document).unwrap_or_default();
-        std::fs::write(&arguments.document, mutation_table::written(&document, &table))?;
+        std::fs::write(&arguments.document, mutation_table::with_table(&document, &table))?;
     }
     let wrong: Vec<String> = rows
         .iter()
@@ -270,7 +271,7 @@ fn mutations(arguments: &Arguments) -> anyhow::Result<()> {
     anyhow::ensure!(wrong.is_empty(), "not as they are said to be:\n{}", wrong.join("\n"));
     if arguments.check {
         let document = std::fs::read_to_string(&arguments.document)?;
-        let same = mutation_table::written(&document, &table) == document;
+        let same = mutation_table::with_table(&document, &table) == document;
         anyhow::ensure!(same, "the table in the document is another one: run again with --write");
     }
     let of_safety = rows.iter().filter(|row| row.mutation.serves == Serves::Safety).count();

@@ -1,11 +1,13 @@
-//! Copies another member's data: a clone or a rewind.
+//! Models the end of a clone or a rewind, which copies another member's data.
 
 use ha::Upstream;
 
+use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Finishes copying the data of `from` to member `m`: a rewind if `rewinds` is set, otherwise a full clone.
+    /// Finishes copying the data of `from` to member `m`: a rewind if `rewinds` is set, otherwise a full
+    /// clone.
     pub fn copy_done(&mut self, m: usize, from: &Upstream, rewinds: bool) {
         let p = self.members.iter().position(|other| other.name == from.member.name);
         let Some(p) = p.filter(|p| *p != m && self.net.passes(m, *p) && self.net.passes(*p, m)) else {
@@ -18,9 +20,10 @@ impl World {
         let system = other.promise.system_identifier;
         if fails {
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
-            // A rewind that fails half-way destroys the member's data. If an electorate may need that data, simulate a
-            // failure before the first change instead: a cluster that loses too many copies waits for a human.
-            let id = self.members.get(m).map(crate::member::Member::id);
+            // A rewind that fails half-way destroys the member's data. If an electorate may need that data,
+            // simulate a failure before the first change instead, because a cluster that loses too many
+            // copies waits for a human.
+            let id = self.members.get(m).map(Member::id);
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))
             });

@@ -8,7 +8,7 @@ pub const MS: u64 = 1_000_000;
 /// One second in nanoseconds.
 pub const SECOND: u64 = 1_000 * MS;
 
-/// A generator that gives the same numbers for the same seed.
+/// A random number generator that is reproducible from its seed.
 #[derive(Debug)]
 pub struct Dice(Pcg64Mcg);
 
@@ -21,17 +21,17 @@ impl Dice {
         self.0.next_u64()
     }
 
-    /// A number from `low` to `high`, both possible.
+    /// A number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         self.0.random_range(low..=high.max(low))
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with a probability of `times` per mille.
     pub fn permille(&mut self, times: u64) -> bool {
         self.between(0, 999) < times
     }
 
-    /// Milliseconds between these, in nanoseconds.
+    /// A duration of `low` to `high` milliseconds, in nanoseconds.
     pub fn millis(&mut self, low: u64, high: u64) -> u64 {
         self.between(low * MS, high * MS)
     }
@@ -42,7 +42,7 @@ impl Dice {
     }
 }
 
-/// Nanoseconds as seconds, for people.
+/// Converts nanoseconds to seconds for display.
 #[allow(clippy::cast_precision_loss, reason = "only shown")]
 pub fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9

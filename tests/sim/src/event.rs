@@ -8,17 +8,17 @@ use ha::{
     Announcement, Boot, Epoch, Incarnation, Instant, MemberName, Names, Record, ServerAction, Settings,
 };
 
-use crate::api_server::{Request, Response};
+use crate::api_server::{AgentRequest, Response};
 use crate::faults::Heal;
 use crate::faults::triggered::FollowUp;
 use crate::lost_record::Rebuild;
-use crate::wal::Rec;
+use crate::wal::WalRecord;
 
-/// An event. It names the life that it is for (`agent`, `pg`, `pod`), and has no effect when that one has
-/// ended.
+/// An event. `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of that
+/// process, and the event has no effect if that run has ended.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// An agent runs a turn.
+    /// An agent runs one iteration of its main loop.
     Tick { m: usize, agent: u64 },
     /// An announcement arrives.
     Announce { to: usize, said: Rc<Announcement> },
@@ -27,10 +27,10 @@ pub enum Event {
     /// A walreceiver tries to connect.
     Connect { m: usize, pg: u64 },
     /// WAL arrives at a standby.
-    Wal { conn: u64, start: usize, records: Vec<Rec> },
+    Wal { conn: u64, start: usize, records: Vec<WalRecord> },
     /// A standby's flush ends.
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
-    /// A stream that lingered ends.
+    /// A walreceiver that lingered after its standby detached exits.
     Hangup { conn: u64 },
     /// A standby's reply arrives at its primary.
     Reply { conn: u64, flushed: usize },
@@ -52,31 +52,32 @@ pub enum Event {
     Cancel { m: usize, pg: u64, at: usize },
     /// A client reads from any primary whose gate is open.
     ClientRead,
-    /// New settings reach a member, in this version of their object.
+    /// This version of the settings reaches a member.
     Wishes { m: usize, version: u64, settings: Rc<Settings> },
-    /// A process of the operator reconciles. `again`: this was its regular turn, so the next one follows.
+    /// An operator process reconciles. `again` marks a periodic reconcile, which schedules the next one.
     Reconcile { copy: u64, again: bool },
-    /// A process of the operator empties the write route that it saw (K3).
+    /// An operator process empties the write route that it saw (K3).
     EmptyRoute { seen: (Epoch, Boot) },
-    /// A process of the operator gives up a volume: it reads the record again, or deletes the claim (K14).
+    /// An operator process gives up a volume: with `seen` it rereads the record, without it deletes the claim
+    /// (K14).
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
-    /// A step on the way to restore a lost record.
+    /// A step in restoring a lost record.
     Rebuild(Rebuild),
-    /// A slow disk can write the record beside the promise.
+    /// A slow disk finishes writing the record to the promise.
     Kept { m: usize, agent: u64 },
     /// A human forces this member to lead.
     Asked { m: usize },
-    /// A member is cut off from everybody.
+    /// A member is cut off from all peers.
     Cut { m: usize },
     /// A member is cut off from the API server.
     CutApi { m: usize },
     /// A later part of a fault.
     FollowUp { part: FollowUp },
-    /// The frozen processes of this pod continue. `clock`: what the node's clock shows, if it stood still, too.
+    /// The frozen processes of this pod resume. `clock` is the node's time if its clock was stopped, too.
     Thaw { m: usize, pod: Boot, clock: Option<Instant> },
     /// The search for the end of the log ends.
     Measured { m: usize, pg: u64, upstreams: u64 },
-    /// New names are surely in force.
+    /// A change of `synchronous_standby_names` has reached every process.
     NamesInForce { m: usize, pg: u64, change: u64 },
     /// A fast stop checks whether it is done.
     Stopping { m: usize, pg: u64, agent: u64, since: u64 },
@@ -85,22 +86,22 @@ pub enum Event {
     /// The second step of a seal: writing the promise.
     SealPromise { m: usize, agent: u64, below: u64 },
     /// A request arrives at the API server.
-    Request { m: usize, agent: u64, id: u64, sent: u64, request: Box<Request> },
-    /// Its answer arrives.
+    Request { m: usize, agent: u64, id: u64, sent: u64, request: Box<AgentRequest> },
+    /// The API server's response arrives.
     Response { m: usize, agent: u64, id: u64, sent: u64, response: Box<Response> },
-    /// No answer came.
+    /// A request to the API server times out.
     Timeout { m: usize, agent: u64, id: u64 },
-    /// A watch delivers.
+    /// A watch delivers a new version of the record.
     Watch { m: usize, agent: u64, record: Rc<Record>, version: u64 },
     /// A client writes.
     ClientWrite,
-    /// Something breaks.
+    /// The next random fault is injected.
     Fault,
     /// A fault ends.
     Heal(Heal),
     /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
-    /// The kubelet checks whether PID 1 still does not answer.
+    /// The kubelet's last liveness probe of a hanging PID 1.
     Probed { m: usize, pod: u64 },
     /// A pod starts.
     PodStart { m: usize },

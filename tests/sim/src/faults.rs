@@ -1,6 +1,7 @@
-//! The faults: what breaks, and what is repaired again.
+//! The catalog of random faults, and the injection of the simple ones.
 
 mod freeze;
+mod healing;
 mod manual_changes;
 pub(crate) mod supervisor;
 pub(crate) mod triggered;
@@ -8,52 +9,19 @@ mod unkept_record;
 mod users;
 mod volumes;
 
-use ha::{Handover, Incarnation, Promise, WhenShort};
+use ha::{Incarnation, Promise, WhenShort};
 
-use crate::api_server::Hidden;
 use crate::dice::{Dice, MS, SECOND, seconds};
 use crate::event::Event;
-use crate::lost_record::BACK;
-use crate::member::{LongAct, State};
+use crate::member::{LongAct, PostgresState};
 use crate::world::World;
 
-/// The end of a fault.
-#[derive(Debug, Clone, Copy)]
-pub enum Heal {
-    Network,
-    Api,
-    ApiLink(usize),
-    Leaving(usize),
-    /// The kubelet checks whether a terminating pod has ended.
-    Terminated(usize, u64),
-    Cut(usize),
-    /// A zombie ends.
-    Zombie(usize),
-    Electable(usize),
-    /// The operator is no longer paused.
-    Paused,
-    /// A human withdraws a forced promotion.
-    Forced,
-    /// A human restores the record.
-    Record,
-    /// The operator had time to restore a lost record. If it has not, a human does.
-    RecordIsBack,
-    /// A human checks whether the recorded leader's last life has surely ended.
-    Attest,
-    /// Only one operator of this version runs again.
-    Operators,
-    /// `synchronous_commit` is as it was.
-    SynchronousCommit,
-    /// Volumes that were mixed up are exchanged again.
-    Volumes,
-    /// A lost node comes back.
-    Node(usize),
-}
+pub use healing::Heal;
 
-type Fault = fn(&mut World, usize);
+type InjectFault = fn(&mut World, usize);
 
-/// Every kind of fault by name, and how often it usually comes.
-pub const FAULTS: [(&str, u64, Fault); 47] = [
+/// Every kind of fault: its name, its base weight, and a function that injects it at the given member.
+pub const FAULTS: [(&str, u64, InjectFault); 47] = [
     ("postgres", 12, |w, m| {
         w.say(|| format!("FAULT pg-{m}: Postgres is killed"));
         w.kill_postgres(m);
@@ -147,7 +115,8 @@ impl World {
         if self.skip.contains(&number) {
             return;
         }
-        // Each fault has dice of its own, so that it stays the same when an earlier one is left out.
+        // Each fault has its own random generator, so that it stays the same when an earlier fault is
+        // skipped.
         let own = Dice::new(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
         let usual = std::mem::replace(&mut self.dice, own);
         self.inject_fault();
@@ -259,13 +228,13 @@ impl World {
         self.later(at + 9 * SECOND, Event::Heal(Heal::ApiLink(leader)));
     }
 
-    /// PostgreSQL serves whoever is connected, but answers no new connection, not even the agent's.
     fn stop_answering_for_a_while(&mut self, m: usize) {
         let long = self.dice.millis(500, 20_000);
         self.stop_answering(m, long);
     }
 
-    /// PostgreSQL answers no new connection for `long` nanoseconds.
+    /// PostgreSQL keeps serving open sessions, but answers no new connection for `long` nanoseconds, not even
+    /// the agent's.
     pub(crate) fn stop_answering(&mut self, m: usize, long: u64) {
         let until = self.now + long;
         self.say(|| format!("FAULT pg-{m}: Postgres answers nobody anew until {:.3}", seconds(until)));
@@ -274,10 +243,10 @@ impl World {
         }
     }
 
-    /// The agent restarts PostgreSQL for new parameters: it stops it cleanly, and wants to lead on.
+    /// The agent stops PostgreSQL cleanly to apply new parameters, without a switchover.
     fn restart_in_place(&mut self, m: usize) {
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
-        let runs = matches!(pod.state, State::Primary(_) | State::Standby(_));
+        let Some(pod) = self.pod_mut(m) else { return };
+        let runs = matches!(pod.state, PostgresState::Primary(_) | PostgresState::Standby(_));
         let Some(agent) = pod.agent.as_mut().filter(|agent| runs && agent.busy.is_none()) else { return };
         agent.busy = Some(LongAct::Stop);
         self.say(|| format!("FAULT pg-{m}: Postgres is restarted for new parameters"));
@@ -295,15 +264,15 @@ impl World {
         }
     }
 
-    /// Removes WAL that absent standbys need, because the volume has no room for it (`max_slot_wal_keep_size`).
+    /// Removes WAL that absent standbys need, because the volume has no room for it
+    /// (`max_slot_wal_keep_size`).
     pub(crate) fn remove_wal(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: WAL that is flushed is removed"));
-        if let Some(data) = self.members.get_mut(m).and_then(|member| member.data.as_mut()) {
+        if let Some(data) = self.data_mut(m) {
             data.begins = data.wal.flushed;
         }
     }
 
-    /// The user pauses the operator.
     fn pause_operator(&mut self) {
         self.say(|| "FAULT the operator is paused".to_owned());
         self.settings.paused = true;
@@ -318,7 +287,7 @@ impl World {
     }
 
     fn kill_agent_for(&mut self, m: usize, delay: u64) {
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
+        let Some(pod) = self.pod_mut(m) else { return };
         pod.agent = None;
         let pod = pod.boot.0;
         self.say(|| format!("FAULT pg-{m}: the agent is killed"));
@@ -344,39 +313,33 @@ impl World {
         for from in 0..n {
             for to in 0..n {
                 let (a, b) = (inside.get(from) == Some(&true), inside.get(to) == Some(&true));
-                if ((a && !b) || (b && !a && !one_way))
-                    && let Some(link) = self.net.link_mut(from, to)
-                {
-                    link.up = false;
+                if (a && !b) || (b && !a && !one_way) {
+                    self.net.cut(from, to);
                 }
             }
-            if api_too
-                && inside.get(from) == Some(&true)
-                && let Some(up) = self.net.api.get_mut(from)
-            {
-                *up = false;
+            if api_too && inside.get(from) == Some(&true) {
+                self.net.set_api(from, false);
             }
         }
         let until = self.dice.millis(500, 15_000);
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Cuts one standby off from the leader, whom everybody else hears. Most often the leader still hears that
-    /// standby.
+    /// Cuts one standby off from the leader, which all other members still hear. Usually only the direction
+    /// from the leader to the standby is cut.
     fn isolate_from_leader(&mut self, _: usize) {
         let (m, both) = (self.any_member(), self.dice.permille(300));
         let Some(leader) = self.leader().filter(|leader| *leader != m) else { return };
         let until = self.dice.millis(2_500, 12_000);
         self.say(|| format!("FAULT pg-{m}: hears nothing of pg-{leader}, both ways {both}"));
-        for (from, to) in [(leader, m), (m, leader)].into_iter().take(if both { 2 } else { 1 }) {
-            if let Some(link) = self.net.link_mut(from, to) {
-                link.up = false;
-            }
+        self.net.cut(leader, m);
+        if both {
+            self.net.cut(m, leader);
         }
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Loses a volume only when all other members are well, because no protocol survives more (§3).
+    /// Loses a volume only if all other members are healthy, because no protocol survives more loss (§3).
     fn lose_volume(&mut self, m: usize) {
         if self.can_spare(m) {
             self.replace_volume(m);
@@ -411,7 +374,6 @@ impl World {
         whole && leader_well && others_hold
     }
 
-    /// Replaces the volume by an empty one.
     pub(crate) fn replace_volume(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: its volume is lost"));
         self.kill_pod(m, true);
@@ -426,7 +388,7 @@ impl World {
     }
 
     pub(crate) fn terminate(&mut self, m: usize) {
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
+        let Some(pod) = self.pod_mut(m) else { return };
         pod.terminating = true;
         let boot = pod.boot.0;
         self.say(|| format!("FAULT pg-{m}: the pod is terminated"));
@@ -442,117 +404,6 @@ impl World {
         let name = self.members.get(m).map(|member| member.name.clone());
         self.say(|| format!("FAULT somebody wishes pg-{m} to lead"));
         let to = name.filter(|_| self.dice.permille(700));
-        self.api.record.handover = Some(Handover { to });
-        self.api.record.generation += 1;
-        self.api.version += 1;
-    }
-
-    pub(crate) fn heal(&mut self, heal: Heal) {
-        match heal {
-            Heal::Network => {
-                self.say(|| "healed: the network".to_owned());
-                self.net.mend();
-            }
-            Heal::Api => self.api.down = false,
-            Heal::ApiLink(m) => {
-                if let Some(up) = self.net.api.get_mut(m) {
-                    *up = true;
-                }
-            }
-            Heal::Leaving(m) => {
-                if let Some(name) = self.members.get(m).map(|member| member.name.clone()) {
-                    self.settings.leaving.remove(&name);
-                    self.publish_settings();
-                }
-            }
-            Heal::Electable(m) => {
-                if let Some(name) = self.members.get(m).map(|member| member.name.clone()) {
-                    self.settings.electable.insert(name);
-                    self.publish_settings();
-                }
-            }
-            Heal::Cut(m) => {
-                self.say(|| format!("healed: pg-{m} is no longer cut off"));
-                self.net.isolate(m, true);
-            }
-            Heal::Zombie(z) => self.end_zombie(z),
-            Heal::Paused => {
-                self.settings.paused = false;
-                self.publish_settings();
-            }
-            Heal::Forced => {
-                self.settings.forced = None;
-                self.publish_settings();
-            }
-            Heal::Record if self.calm && self.api.hidden == Some(Hidden::Missing) => {}
-            Heal::RecordIsBack => self.record_is_back(),
-            Heal::Record => self.mend_record(),
-            Heal::Attest => self.attest(),
-            Heal::Operators => self.restart_operator(),
-            Heal::SynchronousCommit => self.weak_commits = self.weak_usually,
-            Heal::Node(m) => self.node_returns(m),
-            Heal::Volumes => self.sort_out_volumes(),
-            Heal::Terminated(m, boot) => {
-                let now = self.now;
-                let Some(member) = self.members.get(m) else { return };
-                let Some(pod) = member.pod.as_ref().filter(|pod| pod.boot.0 == boot) else { return };
-                let down = matches!(pod.state, crate::member::State::Down);
-                let over = now.saturating_sub(pod.beat) > 30 * SECOND;
-                // The kubelet ends the pod when PID 1 ends, which is some time after PostgreSQL did.
-                if (down && self.dice.permille(150)) || over {
-                    if !self.loses_claim(m) {
-                        self.restart_pod(m, false);
-                    }
-                } else {
-                    self.later(500 * MS, Event::Heal(Heal::Terminated(m, boot)));
-                }
-            }
-        }
-    }
-
-    /// Repairs everything and stops all faults.
-    pub(crate) fn calm_down(&mut self) {
-        self.say(|| "CALM".to_owned());
-        self.calm = true;
-        self.triggers.clear();
-        self.slow_names.clear();
-        self.api.deaf.clear();
-        self.later(20 * SECOND, Event::Heal(Heal::Attest));
-        self.net.heal();
-        self.api.down = false;
-        self.api.lost_answers = 0;
-        self.api.refuses = 0;
-        self.api.late = 0;
-        self.api.repeats = 0;
-        self.api.lags = 0;
-        if self.api.hidden == Some(Hidden::Missing) && self.operators.is_some() {
-            self.later(BACK, Event::Heal(Heal::RecordIsBack));
-        } else {
-            self.mend_record();
-        }
-        self.settings.leaving.clear();
-        self.settings.paused = false;
-        self.settings.forced = None;
-        self.settings.electable = self.members.iter().map(|member| member.name.clone()).collect();
-        for z in self.member_count()..self.members.len() {
-            self.end_zombie(z);
-        }
-        self.weak_commits = self.weak_usually;
-        self.sort_out_volumes();
-        self.restart_operator();
-        self.publish_settings();
-        for m in 0..self.member_count() {
-            if let Some(member) = self.members.get_mut(m) {
-                member.full_until = 0;
-                member.unanswered_until = 0;
-                member.node_gone = None;
-            }
-            if let Some(member) = self.members.get_mut(m) {
-                // Frozen processes continue by themselves.
-                if member.pod.is_none() {
-                    self.later(SECOND, Event::PodStart { m });
-                }
-            }
-        }
+        self.api.request_switchover(to);
     }
 }

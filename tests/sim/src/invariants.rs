@@ -1,8 +1,8 @@
-//! The invariants, judged from outside with perfect knowledge.
+//! Checks the invariants of `docs/protocol.md` against the true state of the simulated world.
 //!
-//! The most important one uses a list: the records that somebody may rely on, because a commit was acknowledged
-//! or a client could read it. Every later leader must have them all (S1, S8), in this order (S3). The other
-//! invariants are checked where something happens.
+//! The main check keeps a list of the WAL records that clients rely on, because their commit was acknowledged
+//! or could be read. Every later leader must have all of them (S1, S8), in the same order (S3). The other
+//! invariants are checked at the event that could break them.
 
 pub(crate) mod asynchronous;
 mod authority;
@@ -15,40 +15,36 @@ mod serving;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha::{
-    Boot, Bootstrap, DurabilityMode, Epoch, Gate, Incarnation, MemberId, MemberName, Names, Phase, Position,
+    Boot, Bootstrap, DurabilityMode, Epoch, Incarnation, MemberId, MemberName, Names, Phase, Position,
     Purpose, Swap, Timeline, Upstream,
 };
 
 use crate::dice::SECOND;
-use crate::faults::supervisor::PROBE;
+use crate::faults::supervisor::LIVENESS_TIMEOUT;
 use crate::member::Member;
 use crate::world::World;
 
 /// The state that the invariant checks keep about a world.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// The ids of the records that somebody may rely on, from the beginning of the log.
+    /// The ids of the WAL records that clients may rely on, from the beginning of the log.
     pub relied_on: Vec<u64>,
-    /// Acknowledged commits.
+    /// The number of acknowledged commits.
     pub acknowledged: u64,
-    /// Acknowledged commits by the clients' own notes.
-    notes: clients::Notes,
+    /// The clients' own list of acknowledged commits.
+    notes: clients::ClientNotes,
     /// When the last commit was acknowledged.
     pub acknowledged_at: u64,
-    /// How far the log of its primary reached.
+    /// The LSN of the last acknowledged commit.
     pub(crate) acknowledged_to: usize,
-    /// The member that acknowledged it.
+    /// The member that acknowledged the last commit.
     pub(crate) acknowledged_on: Option<usize>,
-    /// The longest time between two acknowledged commits.
-    pub longest_gap: u64,
-    /// Time in gaps of more than a second.
+    /// The total duration of all gaps between acknowledgements that exceeded one second.
     pub gaps: u64,
-    /// How often clients read from primaries.
-    pub reads: u64,
     acknowledged_by: Option<(Epoch, Boot)>,
-    /// Won elections after the first.
+    /// The number of won elections, including forced ones.
     pub elections: u64,
-    /// Epochs in all.
+    /// The number of epochs that began.
     pub epochs: u64,
     seals: BTreeMap<Incarnation, Seal>,
     timelines: BTreeMap<u32, MemberId>,
@@ -58,15 +54,15 @@ pub struct Oracle {
     led: BTreeMap<Boot, Epoch>,
     /// Forced promotions that humans asked for and that have not happened yet.
     asked: BTreeSet<(MemberName, Epoch)>,
-    /// The newest term that was forced.
+    /// The epoch of the newest forced promotion.
     forced: Option<Epoch>,
-    /// Terms that were forced.
+    /// The number of forced promotions.
     pub forced_terms: u64,
     /// When each epoch began, and whether it was committed.
     terms: BTreeMap<Epoch, (u64, bool)>,
-    /// Records that somebody relied on and a human gave up.
+    /// The number of WAL records that clients relied on and that forced promotions lost.
     pub given_up: u64,
-    /// A deleted record was put back in this world.
+    /// The operator has restored a deleted record in this world.
     put_back: bool,
     two_primaries_since: Option<(BTreeSet<usize>, u64)>,
     /// When the switchover in the record was announced.
@@ -86,7 +82,7 @@ struct Seal {
 }
 
 impl World {
-    /// Checks what can be checked after every event.
+    /// Runs the checks that apply after every event.
     pub fn check(&mut self) {
         self.check_volumes();
         self.check_seals();
@@ -125,10 +121,8 @@ impl World {
         let open: BTreeSet<usize> = (0..self.members.len())
             .filter(|m| {
                 self.members.get(*m).is_some_and(|member| {
-                    member.agent_frozen <= now
-                        && member.pg_frozen <= now
-                        && member.primary().is_some_and(|primary| primary.gate == Gate::Open)
-                }) && !self.knows_of_no_force(*m)
+                    member.agent_frozen <= now && member.pg_frozen <= now && member.has_open_gate()
+                }) && !self.is_unaware_of_force(*m)
             })
             .collect();
         if open.len() < 2 {
@@ -141,8 +135,8 @@ impl World {
                 // Where PID 1 hangs, the kubelet has to stop the primary.
                 let hangs =
                     |m: &usize| self.members.get(*m).is_some_and(|member| member.supervisor_frozen > now);
-                let probe = if open.iter().any(hangs) { PROBE } else { 0 };
-                // Clocks may run five per cent slow, and a decision takes a heartbeat.
+                let probe = if open.iter().any(hangs) { LIVENESS_TIMEOUT } else { 0 };
+                // Allow for a clock that runs 5 % slow, and for the delay until the next decision.
                 if now - since > (fence + fence / 20 + 2 * SECOND + SECOND / 2).max(probe) {
                     self.report_violation(format!(
                         "I15: {open:?} have been primaries with open gates for too long"
@@ -153,7 +147,7 @@ impl World {
         }
     }
 
-    /// The newest record that there ever was, even if an older one is in its place.
+    /// The newest record ever written, even if a restored older one has replaced it.
     fn newest(&self) -> &ha::Record {
         self.api.newest.as_ref().unwrap_or(&self.api.record)
     }
@@ -170,56 +164,47 @@ impl World {
 
     /// Whether the record names this life of this member.
     fn names_life_of(&self, m: usize) -> bool {
-        let boot = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot);
+        let boot = self.boot(m);
         boot.is_some() && self.newest().leader.as_ref().map(|leader| leader.boot) == boot
     }
 
-    /// Reports a violation of `rule` if this member's log lacks a record that somebody relies on.
+    /// Reports a violation of `rule` if this member's log lacks a WAL record that clients rely on.
     fn must_hold_all(&mut self, m: usize, rule: &str) {
         if self.settings.mode == DurabilityMode::Async {
             return;
         }
-        let missing = {
-            let Some(data) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
-            // Two logs that share a record also share everything before it.
-            let all = self.oracle.relied_on.len();
-            let last = data.wal.at(all).map(|rec| rec.id);
-            if last == self.oracle.relied_on.last().copied() {
-                None
-            } else {
-                let ids = data.wal.records.iter().map(|rec| rec.id);
-                Some(self.oracle.relied_on.iter().copied().zip(ids).take_while(|(a, b)| a == b).count())
-            }
-        };
-        if let Some(agree) = missing {
-            let all = self.oracle.relied_on.len();
-            self.report_violation(format!(
-                "{rule}: pg-{m} leads with {agree} of {all} records that are relied on"
-            ));
+        let Some(data) = self.data(m) else { return };
+        // Two logs that share a record also share everything before it.
+        let all = self.oracle.relied_on.len();
+        if data.wal.at(all).map(|rec| rec.id) == self.oracle.relied_on.last().copied() {
+            return;
         }
+        let ids = data.wal.records.iter().map(|rec| rec.id);
+        let agree = self.oracle.relied_on.iter().copied().zip(ids).take_while(|(a, b)| a == b).count();
+        self.report_violation(format!(
+            "{rule}: pg-{m} leads with {agree} of {all} records that are relied on"
+        ));
     }
 
-    /// From now on, somebody may rely on everything up to this end of this member's log.
+    /// Notes that clients may now rely on this member's log up to `end`.
     fn rely_on(&mut self, m: usize, end: usize, rule: &str) {
         if self.settings.mode == DurabilityMode::Async {
             return;
         }
         let mut contradiction = None;
-        {
-            let Some(data) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
-            let known = self.oracle.relied_on.len();
-            let agrees = data.wal.at(known.min(end)).map(|rec| rec.id)
-                == known.min(end).checked_sub(1).and_then(|last| self.oracle.relied_on.get(last)).copied();
-            let from = if agrees { known.min(end) } else { 0 };
-            for (index, rec) in data.wal.records.iter().enumerate().take(end).skip(from) {
-                match self.oracle.relied_on.get(index) {
-                    Some(known) if *known == rec.id => {}
-                    Some(_) => {
-                        contradiction = Some(index);
-                        break;
-                    }
-                    None => self.oracle.relied_on.push(rec.id),
+        let Some(data) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
+        let known = self.oracle.relied_on.len();
+        let agrees = data.wal.at(known.min(end)).map(|rec| rec.id)
+            == known.min(end).checked_sub(1).and_then(|last| self.oracle.relied_on.get(last)).copied();
+        let from = if agrees { known.min(end) } else { 0 };
+        for (index, rec) in data.wal.records.iter().enumerate().take(end).skip(from) {
+            match self.oracle.relied_on.get(index) {
+                Some(known) if *known == rec.id => {}
+                Some(_) => {
+                    contradiction = Some(index);
+                    break;
                 }
+                None => self.oracle.relied_on.push(rec.id),
             }
         }
         if let Some(index) = contradiction {
@@ -235,7 +220,6 @@ impl World {
     /// Judges an acknowledged commit (I1, S1, S3).
     pub fn judge_acknowledged(&mut self, m: usize, at: usize, names: &Names) {
         let gap = self.now.saturating_sub(self.oracle.acknowledged_at);
-        self.oracle.longest_gap = self.oracle.longest_gap.max(gap);
         if gap > SECOND {
             self.oracle.gaps += gap;
         }
@@ -276,14 +260,14 @@ impl World {
         self.rely_on(m, at, "S1");
     }
 
-    /// In asynchronous mode, the old primary must have stopped acknowledging before the new one starts, except
-    /// for what a process acknowledges right after it thawed (§1.2).
+    /// Checks that in asynchronous mode the old primary stops acknowledging before the new one starts. A
+    /// process that has just resumed from a freeze is exempt (§1.2, A1).
     fn check_one_acknowledges(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Quorum {
             return;
         }
         let Some(member) = self.members.get(m) else { return };
-        let Some(boot) = member.pod.as_ref().map(|pod| pod.boot) else { return };
+        let Some(boot) = member.boot() else { return };
         let Some(epoch) = member.primary().map(|primary| primary.epoch) else { return };
         let thawed = self.now.saturating_sub(member.thawed) < 3 * SECOND;
         match self.oracle.acknowledged_by {
@@ -297,13 +281,13 @@ impl World {
         }
     }
 
-    /// Judges the opening of a gate: from now on clients can read the log up to this start's first record (P6,
-    /// I13, S8).
+    /// Judges the opening of a gate: from now on clients can read the log up to this start's first record
+    /// (P6, I13, S8).
     pub fn judge_opened(&mut self, m: usize) {
         let Some(first) = self.members.get(m).and_then(|member| Some(member.primary()?.first)) else {
             return;
         };
-        // A leader that was deposed while it was frozen may still open its gate: it shows an old state, nothing new.
+        // A leader that was deposed while frozen may still open its gate. It then shows only old data.
         if self.names_life_of(m) {
             self.judge_gate(m);
             self.must_hold_all(m, "S1");
@@ -311,12 +295,12 @@ impl World {
         if !self.is_forced_out(m) {
             self.rely_on(m, first, "S8");
         }
-        if let Some(primary) = self.members.get_mut(m).and_then(crate::member::Member::primary_mut) {
+        if let Some(primary) = self.primary_mut(m) {
             primary.visible = primary.visible.max(first);
         }
     }
 
-    /// Judges a promotion: it begins exactly where the member won (I5).
+    /// Checks that a promotion begins exactly at the position where the member won (I5).
     pub fn judge_promoted(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let (Some(data), Some(record)) = (&member.data, &member.promise.last_record) else { return };
@@ -340,10 +324,9 @@ impl World {
         if self.oracle.relied_on.get(visible - 1) != Some(&rec.id) {
             self.report_violation(format!("S8: pg-{m} shows {visible}, which a later primary lacks"));
         }
-        self.oracle.reads += 1;
     }
 
-    /// Judges that a timeline has one writer (I11).
+    /// Checks that a timeline has only one writer (I11).
     pub fn judge_timeline(&mut self, timeline: u32, id: &MemberId) {
         if let Some(other) = self.oracle.timelines.insert(timeline, id.clone()).filter(|other| other != id) {
             self.report_violation(format!("I11: timeline {timeline} was {other}'s and is now {id}'s"));
@@ -358,7 +341,7 @@ impl World {
         self.judge_named(m, names);
     }
 
-    /// Judges that nobody follows two leaders in one epoch (S7).
+    /// Checks that no member follows two leaders in one epoch (S7).
     pub fn judge_followed(&mut self, m: usize, upstream: &Upstream, epoch: Epoch) {
         let Some(member) = self.members.get(m) else { return };
         let key = (member.promise.incarnation, epoch);
@@ -369,7 +352,7 @@ impl World {
         }
     }
 
-    /// Judges that the write route never goes back to an older epoch (S5).
+    /// Checks that the write route never goes back to an older epoch (S5).
     pub fn judge_published(&mut self, epoch: Epoch) {
         if epoch < self.oracle.published {
             self.report_violation(format!("S5: the write route went back to epoch {epoch}"));
@@ -377,25 +360,26 @@ impl World {
         self.oracle.published = self.oracle.published.max(epoch);
     }
 
-    /// Somebody deleted the slice of the write route with its epoch, so S5 begins anew.
+    /// Restarts the check of S5, because the write route's epoch was deleted with its EndpointSlice.
     pub fn judge_route_deleted(&mut self) {
         self.oracle.published = Epoch(0);
     }
 
-    /// Judges a wiped data directory: no electorate needs it, and it is not the last copy (S6).
+    /// Checks that a wiped data directory is not needed by an electorate and is not the last copy (S6).
     pub fn judge_wiped(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let id = member.id();
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A half-rewound directory does not count as a copy, nor does one from an initdb that was never recorded. It
-        // may be wiped if the leader's copy is complete.
+        // A half-rewound directory does not count as a copy, nor does one from an initdb that was never
+        // recorded. It may be wiped if the leader's copy is complete.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // Data that only an older life of the leader held was lost before this wipe; a human must handle that (§2).
+        // Data that only an older life of the leader held was lost before this wipe; a human must handle that
+        // (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -405,16 +389,15 @@ impl World {
         }
     }
 
-    /// Judges a restored record: it is never older than what any member uses (S4).
+    /// Checks that a restored record is not older than a record that any member uses (S4).
     ///
-    /// The last write may be lost when nobody has learned of it. A writer that was not answered did not act on
-    /// it, and whoever sealed itself for it stays sealed. Then the write counts as never made.
+    /// The last write may be lost if no member has learned of it. A writer that got no response did not act
+    /// on it, and members that sealed themselves for it stay sealed. The write then counts as never made.
     pub(crate) fn judge_rebuilt(&mut self, put_back: &ha::Record) {
-        let newer = |member: &crate::member::Member| {
+        let newer = |member: &Member| {
             let kept = member.promise.last_record.as_ref();
-            let known = member.pod.as_ref().and_then(|pod| pod.agent.as_ref()?.known.as_ref());
             let alive = !member.zombie || member.pod.is_some();
-            let mut seen = kept.into_iter().chain(known.map(|known| &known.record));
+            let mut seen = kept.into_iter().chain(member.known_record());
             alive && seen.any(|seen| put_back.is_older_than(seen))
         };
         if let Some(m) = self.members.iter().position(newer) {
@@ -427,7 +410,7 @@ impl World {
         if put_back.is_older_than(&lost) {
             self.say(|| format!("RECORD nobody knows write {} of epoch {}", lost.generation, lost.epoch));
         }
-        // If nobody knows of a forced term, the human has to force it again.
+        // If the lost write was a forced promotion, the human's request may be granted again.
         let forced = |record: &ha::Record| record.data_loss.as_ref().map(|loss| loss.epoch);
         if forced(&lost) > forced(put_back)
             && let Some(leader) = &lost.leader
@@ -438,7 +421,7 @@ impl World {
         self.oracle.put_back = true;
     }
 
-    /// Checks that a winner is not told of a write that the restored record lacks (S4).
+    /// Checks that no member learns that it won a write that the restored record lacks (S4).
     pub(crate) fn judge_heard(&mut self, m: usize, swap: &Swap) {
         if self.oracle.put_back && self.api.hidden.is_none() && self.newest().is_older_than(&swap.record) {
             self.report_violation(format!(
@@ -513,8 +496,9 @@ impl World {
         }
     }
 
-    /// The member that holds the data of this record's leader; usually the sender `m`. But the volume may have moved to
-    /// another member before the request arrives, or the sender may run on as a zombie with newer data.
+    /// The member that holds the data of this record's leader; usually the sender `m`. But the volume may
+    /// have moved to another member before the request arrives, or the sender may run on as a zombie with
+    /// newer data.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;
@@ -526,7 +510,7 @@ impl World {
         first(&|member| holds(member) && lives(member)).or_else(|| first(&holds)).unwrap_or(m)
     }
 
-    /// Judges a win by the volumes themselves (I4, I5).
+    /// Checks a win against the seals and logs that are really on the volumes (I4, I5).
     fn judge_win(&mut self, m: usize, old: &ha::Record, new: &ha::Record) {
         if old.lease_millis.is_some() {
             return;

@@ -1,16 +1,14 @@
-//! The labels `role=master` and `role=replica` of pods. They are for people, never for routing or a decision
-//! (K18).
+//! Models the pod labels `role=master` and `role=replica`. They are only informational: neither routing nor
+//! any decision uses them (K18).
 //!
-//! When the write route is right, the leading agent corrects wrong labels, one at a time. If somebody changes a
-//! label, only what people see is wrong until then (L1).
+//! Once the write route is correct, the leader's agent fixes wrong labels one at a time (L1).
 
-use ha::{Boot, Gate};
+use ha::Boot;
 
-use crate::api_server::{Request, Response};
+use crate::api_server::{AgentRequest, Response};
 use crate::member::ShortAct;
 use crate::world::World;
 
-/// What a pod's label says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Master,
@@ -35,7 +33,7 @@ impl World {
     /// Labels the next pod, if this member leads, its gate is open, and the write route points at it.
     pub(crate) fn label_next_pod(&mut self, m: usize, life: u64) {
         let Some(member) = self.members.get(m) else { return };
-        let open = member.primary().is_some_and(|primary| primary.gate == Gate::Open);
+        let open = member.has_open_gate();
         let Some(pod) = member.pod.as_ref().filter(|_| open) else { return };
         let Some(agent) = pod.agent.as_ref().filter(|agent| agent.life == life) else { return };
         let leads = agent.known.as_ref().is_some_and(|known| {
@@ -51,10 +49,10 @@ impl World {
             return;
         }
         let Some((boot, role)) = self.wrong_label(m) else { return };
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) {
+        if let Some(agent) = self.agent_mut(m, life) {
             agent.doing.insert(ShortAct::Label);
         }
-        self.send_request(m, life, Request::Label { boot, role });
+        self.send_request(m, life, AgentRequest::Label { boot, role });
     }
 
     /// The API server labels the pod of this boot, if it still exists.
@@ -65,7 +63,7 @@ impl World {
         Response::Labelled
     }
 
-    /// Somebody removes all labels, or gives a pod the wrong one.
+    /// A user removes all labels, or gives one pod the wrong label.
     pub(crate) fn damage_labels(&mut self, m: usize) {
         if self.dice.permille(400) {
             self.say(|| "FAULT somebody strips the labels of all pods".to_owned());

@@ -1,10 +1,13 @@
-//! A seeded simulator of the protocol. It runs the agents' own `decide` with modelled PostgreSQL, API server,
-//! network, disks, processes and clocks, and checks every invariant after every event.
+//! A seeded simulator of the protocol. It runs the agents' real `decide` against models of PostgreSQL, the
+//! API server, the network, disks, processes and clocks, and checks every invariant after every event.
 //!
-//! One seed is one world: everything random comes from one generator, so a failing seed replays exactly. The
-//! model is never kinder than reality: clients write to *any* primary whose gate is open, answers get lost
-//! after they took effect, and frozen processes continue where they stopped. `matriarch-sim --mutations` proves
-//! that it finds errors.
+//! A *world* is one simulated cluster. All of its randomness derives from one seed, so a failing seed replays
+//! exactly. The model is never kinder than reality: clients write to *any* primary whose gate is open,
+//! responses get lost after their request took effect, and frozen processes resume where they stopped.
+//! `matriarch-sim --mutations` shows that the simulator finds bugs.
+//!
+//! In all modules, `m` is an index into `World::members`, and times are in nanoseconds. "The names" are
+//! `synchronous_standby_names`.
 
 pub mod actions;
 pub mod agent;
@@ -36,4 +39,4 @@ pub mod world;
 pub mod zombie;
 
 pub use mutation::Mutation;
-pub use run::{Kind, Outcome, run};
+pub use run::{Kind, SeedOutcome, run};

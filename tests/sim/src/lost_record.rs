@@ -1,13 +1,13 @@
-//! The operator restores a lost record from what all members keep (`ha::lost_record`).
+//! Models how the operator restores a lost record from the members' copies (`ha::lost_record`).
 //!
-//! A process that misses the record first creates an empty object in its place, which members do not take for a
-//! record. Then it asks every member that has a volume, judges the answers after a second, and replaces the
-//! empty object if not too long has passed. Questions and answers take time and get lost, and a member answers
-//! from the newest turn of its driver. The request may take effect late, twice, or after somebody has deleted
-//! the record again. Then the object is another one, and the request does nothing.
+//! An operator process that finds the record missing first creates an empty Lease, which members do not
+//! accept as a record. It then asks every member that has a volume, evaluates the answers after a second, and
+//! replaces the empty Lease unless too much time has passed. Questions and answers can be delayed or lost,
+//! and a member answers from its last decision. The final request may take effect late, twice, or after the
+//! record was deleted again. In the last case the Lease is a different object, so the request fails.
 //!
-//! A restored record is never older than what any member uses. `invariants.rs` judges that when it takes
-//! effect, and when a winner learns late that it has won. See also the mutations `rebuild-…` and
+//! A restored record must never be older than one that a member uses. `invariants.rs` checks that at the
+//! restore, and when a winner learns late of its win. See also the mutations `rebuild-…` and
 //! `scenarios/record-rebuilt.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,47 +22,46 @@ use crate::faults::Heal;
 use crate::operator::Operators;
 use crate::world::World;
 
-/// How long members have to answer.
-const ANSWERS: u64 = SECOND;
-/// How old the driver's turn may be that a member answers from.
-const TURN: u64 = 2 * SECOND;
-/// The longest time from the read that missed the record to the request that restores it. No rule depends on
-/// it.
-const BOUND: u64 = 5 * SECOND;
+const ANSWER_TIMEOUT: u64 = SECOND;
+/// A member answers only if its last decision is at most this old.
+const MAX_ANSWER_AGE: u64 = 2 * SECOND;
+/// The longest time from the read that found no record to the request that restores it. Safety does not
+/// depend on this limit.
+const MAX_REBUILD_TIME: u64 = 5 * SECOND;
 /// Within this time after the last fault, the operator must restore the record or have a reason not to.
-pub(crate) const BACK: u64 = 25 * SECOND;
+pub(crate) const REBUILD_DEADLINE: u64 = 25 * SECOND;
 
-/// A step on the way to a restored record.
+/// A step in restoring a lost record.
 #[derive(Debug, Clone)]
 pub enum Rebuild {
     /// The question arrives at a member.
     Ask { attempt: u64, m: usize },
-    /// Its answer arrives.
+    /// The member's answer arrives at the operator.
     Answer { attempt: u64, kept: Box<Kept> },
     /// The time for answers is over.
     Judge { attempt: u64 },
-    /// The request goes out.
+    /// The operator sends the request that restores the record.
     Send { attempt: u64, record: Box<Record> },
-    /// It arrives at the API server. It replaces the empty object of this version.
+    /// That request arrives at the API server. It replaces the empty Lease of version `place`.
     PutBack { place: Option<u64>, record: Box<Record> },
-    /// The request for an empty object arrives there.
+    /// The request that creates the empty Lease arrives at the API server.
     Reserve,
 }
 
 /// An attempt of one process to restore the record, with the answers so far.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct RebuildAttempt {
     copy: u64,
     missed_at: u64,
-    /// The version of the empty object.
+    /// The version of the empty Lease.
     place: Option<u64>,
     asked: BTreeSet<MemberName>,
     answers: BTreeMap<MemberName, Kept>,
 }
 
 impl World {
-    /// Reads the record afresh. If it is missing, asks every member that has a volume.
-    pub(crate) fn look_for_the_record(&mut self, all: &mut Operators, copy: u64) {
+    /// Reads the record, bypassing the cache. If it is missing, asks every member that has a volume.
+    pub(crate) fn restore_record_if_missing(&mut self, all: &mut Operators, copy: u64) {
         if self.api.hidden != Some(Hidden::Missing) {
             all.not_rebuilt = None;
             return;
@@ -72,26 +71,26 @@ impl World {
         }
         let place = self.api.place;
         if place.is_none() && self.world_rules.rebuild_in_place {
-            self.request_of(all, Rebuild::Reserve);
+            self.send_operator_request(all, Rebuild::Reserve);
             self.later(SECOND / 5, Event::Reconcile { copy, again: false });
             return;
         }
         let attempt = self.id();
         let real = self.member_count();
         let asked = self.members.iter().take(real).map(|member| member.name.clone()).collect();
-        let under_way = Attempt { copy, missed_at: self.now, place, asked, answers: BTreeMap::new() };
+        let under_way = RebuildAttempt { copy, missed_at: self.now, place, asked, answers: BTreeMap::new() };
         all.attempts.insert(attempt, under_way);
         for m in 0..real {
-            if let Some(delay) = self.way(all, m) {
+            if let Some(delay) = self.message_delay(all, m) {
                 self.later(delay, Event::Rebuild(Rebuild::Ask { attempt, m }));
             }
         }
-        self.later(ANSWERS, Event::Rebuild(Rebuild::Judge { attempt }));
+        self.later(ANSWER_TIMEOUT, Event::Rebuild(Rebuild::Judge { attempt }));
     }
 
-    /// How long a message between the operator and this member takes. None: it does not arrive. Whoever is cut
-    /// off from every other member is cut off from the operator, too.
-    fn way(&self, all: &mut Operators, m: usize) -> Option<u64> {
+    /// The delay of a message between the operator and this member, or `None` if the message is lost. A
+    /// member that is cut off from all peers is cut off from the operator, too.
+    fn message_delay(&self, all: &mut Operators, m: usize) -> Option<u64> {
         let linked = (0..self.member_count())
             .any(|other| other != m && self.net.link(other, m).up && self.net.link(m, other).up);
         let lost = all.dice.permille(self.net.loss);
@@ -104,8 +103,8 @@ impl World {
         let Some(mut all) = self.operators.take() else { return };
         match step {
             Rebuild::Ask { attempt, m } => {
-                if let Some(kept) = self.kept_by(m).map(Box::new)
-                    && let Some(delay) = self.way(&mut all, m)
+                if let Some(kept) = self.answer_of(m).map(Box::new)
+                    && let Some(delay) = self.message_delay(&mut all, m)
                 {
                     self.later(delay, Event::Rebuild(Rebuild::Answer { attempt, kept }));
                 }
@@ -127,15 +126,15 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// A member's answer: what its newest turn saw, if that was lately.
-    fn kept_by(&self, m: usize) -> Option<Kept> {
-        let agent = self.members.get(m)?.pod.as_ref()?.agent.as_ref()?;
+    /// A member's answer, which comes from its last decision if that is recent enough.
+    fn answer_of(&self, m: usize) -> Option<Kept> {
+        let agent = self.members.get(m)?.agent()?;
         if !self.world_rules.rebuild_closed {
             let mut view = self.view(m)?;
             (view.record, view.swapping) = (RecordView::Missing, false);
             return kept(&agent.memory, &view);
         }
-        agent.kept.as_ref().filter(|(at, _)| self.now - at <= TURN).map(|(_, kept)| kept.clone())
+        agent.kept.as_ref().filter(|(at, _)| self.now - at <= MAX_ANSWER_AGE).map(|(_, kept)| kept.clone())
     }
 
     fn judge_answers(&mut self, all: &mut Operators, attempt: u64) {
@@ -145,20 +144,20 @@ impl World {
         }
         let mut asked = heard.asked.clone();
         if !self.world_rules.rebuild_with_all {
-            speak_for_the_silent(&mut asked, &mut heard.answers);
+            assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
-        // A member that may not lead stands for a former member.
+        // The simulator has no former members, so members that are not electable take that role.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
-                // Usually at once. The process may also hang or be busy.
+                // The operator usually sends at once, but it may hang or be busy.
                 let long = all.dice.permille(100);
                 let delay = if long { all.dice.millis(100, 6_000) } else { all.dice.millis(0, 5) };
                 all.attempts.insert(attempt, heard);
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // A late answer is no lasting reason.
+                // After the last fault, a late answer must not overwrite a reason that needs a human.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
@@ -172,13 +171,13 @@ impl World {
     fn send(&mut self, all: &mut Operators, attempt: u64, record: Box<Record>) {
         let Some(heard) = all.attempts.remove(&attempt) else { return };
         let lives = all.copies.iter().any(|copy| copy.life == heard.copy);
-        if lives && self.now - heard.missed_at <= BOUND {
-            self.request_of(all, Rebuild::PutBack { place: heard.place, record });
+        if lives && self.now - heard.missed_at <= MAX_REBUILD_TIME {
+            self.send_operator_request(all, Rebuild::PutBack { place: heard.place, record });
         }
     }
 
     /// Sends a request to the API server, which arrives soon, late, twice or never.
-    fn request_of(&mut self, all: &mut Operators, request: Rebuild) {
+    fn send_operator_request(&mut self, all: &mut Operators, request: Rebuild) {
         if self.api.down || all.dice.permille(self.api.refuses) {
             return;
         }
@@ -191,7 +190,7 @@ impl World {
         self.later(delay, Event::Rebuild(request));
     }
 
-    /// Creates the empty object, only if there is none.
+    /// Creates the empty Lease unless one exists.
     fn reserve(&mut self, all: &mut Operators) {
         if !self.api.down && self.api.hidden == Some(Hidden::Missing) && self.api.place.is_none() {
             self.api.version += 1;
@@ -200,8 +199,9 @@ impl World {
         }
     }
 
-    /// Restores the record if it is still missing and the empty object is the one that existed when the members were
-    /// asked. The answer is not modelled: an operator that does not get it reconciles again.
+    /// Restores the record if it is still missing and the empty Lease is the one that existed when the
+    /// members were asked. The response is not modeled, because an operator that misses it just reconciles
+    /// again.
     fn put_back(&mut self, all: &mut Operators, place: Option<u64>, record: Record) {
         let same = self.api.place == place || !self.world_rules.rebuild_in_place;
         if self.api.down || !same || self.api.hidden != Some(Hidden::Missing) {
@@ -225,8 +225,9 @@ impl World {
         self.on_record_restored();
     }
 
-    /// Checks that, after the last fault, the operator has restored the record unless that needs a human (L1).
-    pub(crate) fn record_is_back(&mut self) {
+    /// Checks that, after the last fault, the operator has restored the record unless that needs a human
+    /// (L1).
+    pub(crate) fn check_record_restored(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());
         let silent = matches!(why, None | Some(NotRebuilt::Silent { .. }));
@@ -241,7 +242,10 @@ impl World {
 }
 
 /// For mutation tests: assumes that silent members, and those with another volume, know nothing newer.
-fn speak_for_the_silent(asked: &mut BTreeSet<MemberName>, answers: &mut BTreeMap<MemberName, Kept>) {
+fn assume_silent_members_know_nothing(
+    asked: &mut BTreeSet<MemberName>,
+    answers: &mut BTreeMap<MemberName, Kept>,
+) {
     asked.retain(|name| answers.contains_key(name));
     let records = answers.values().filter_map(|kept| kept.record.clone());
     let Some(newest) = records.max_by_key(|record| (record.epoch, record.generation)) else { return };

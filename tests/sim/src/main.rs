@@ -1,4 +1,4 @@
-//! The simulator of the protocol as a program.
+//! The entry point of `matriarch-sim`.
 
 mod cli;
 

@@ -1,12 +1,10 @@
-//! One member: a volume, which survives, and a pod with supervisor, agent and PostgreSQL, which does not.
+//! One simulated member: a volume, which survives restarts, and a pod with supervisor, agent and PostgreSQL.
 //!
-//! **Clocks.** Each member has a `CLOCK_BOOTTIME` with an offset of its own and a rate of 0.9 to 1.1. It never
-//! goes back. After a machine was suspended, its clock is ahead of what its processes remember. After a virtual
-//! machine was paused, its clock continues where it stood ([`World::thaw`](crate::world::World)), which only
-//! quorum mode allows (§1.2). There is no wall clock, because nothing uses it: `decide` gets the time as an
-//! argument, the agent reads `CLOCK_BOOTTIME`, and wall times in records and logs are for people. So a step of
-//! it (fault `clock`) changes nothing. The mutation `wall-clock` shows what would happen if a deadline depended
-//! on it.
+//! **Clocks.** Each member has a `CLOCK_BOOTTIME` with its own offset and a rate of 0.9 to 1.1, which never
+//! goes back. After a suspend, the clock has jumped ahead. After a virtual machine was paused, the clock
+//! resumes where it stopped (`World::thaw`), which only quorum mode tolerates (§1.2). The wall clock is not
+//! modeled, because no decision uses it, so the fault `clock` normally has no effect. The mutation
+//! `wall-clock` shows what would happen if a deadline depended on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,28 +23,28 @@ pub struct Data {
     pub wal: Wal,
     /// The control file's timeline.
     pub control: u32,
-    /// Stopped cleanly.
+    /// The last shutdown was clean.
     pub clean: bool,
-    /// It was a standby when it last ran.
+    /// The server was a standby when it last ran.
     pub was_standby: bool,
-    /// After a clone or a rewind, it is consistent only when its log reaches this end.
+    /// After a clone or a rewind, the directory is consistent only once its log reaches this position.
     pub consistent_at: usize,
     /// Roles and the first database exist.
     pub provisioned: bool,
     /// A rewind did not finish, so a server that starts on it serves torn pages (P22).
     pub torn: bool,
-    /// `standby.signal` is there.
+    /// `standby.signal` exists.
     pub signal: bool,
     /// The `hba_file` admits clients.
     pub gate_open: bool,
-    /// The timeline of the last common checkpoint. The start after a rewind begins there, and the control file
-    /// shows it from then on.
+    /// The timeline of the last common checkpoint after a rewind. The next start begins there and writes this
+    /// timeline to the control file.
     pub backup_label: Option<u32>,
     /// How long the checkpoint after a promotion takes, if a scenario says so (P22).
     pub late_checkpoint: Option<u64>,
-    /// Timeline history files without a timeline behind them (P11).
+    /// Timeline history files that the agent wrote to make a promotion skip these timelines (P11).
     pub planted: BTreeSet<u32>,
-    /// How many records at the beginning of the log were removed, so that nobody can get them here.
+    /// How many records were removed from the beginning of the log, so that no standby can stream them.
     pub begins: usize,
     /// A rewind needed WAL that was removed, so PostgreSQL finds no checkpoint to start from.
     pub unstartable: bool,
@@ -60,25 +58,25 @@ pub struct StandbyState {
     /// Counts the changes of `upstream`.
     pub upstreams: u64,
     pub conn: Option<u64>,
-    /// How far it has received since this start of PostgreSQL.
+    /// How far the standby has received WAL since this start of PostgreSQL.
     pub received: Option<usize>,
     /// When `received` last grew.
     pub received_at: Option<u64>,
-    /// When the driver last searched for the end of its log.
+    /// When the driver last searched for the end of the log.
     pub measured_at: u64,
-    /// The end of its log, once found.
+    /// The end of the log, once found.
     pub end: Option<Position>,
-    /// The timeline and the names of a promotion that runs.
+    /// The timeline and the names of a running promotion.
     pub promoting: Option<(u32, Names)>,
-    /// It accepts no connections until then, because a transaction with more than 64 subtransactions is open on
-    /// the leader (P29).
+    /// The standby accepts no connections until then, because a transaction with more than 64 subtransactions
+    /// is open on the leader (P29).
     pub silent_until: u64,
-    /// Replay stands still until then, at this end, because of a conflict, a restart or a slow disk (P8).
+    /// Until when, and at which position, replay is stalled by a conflict, a restart or a slow disk (P8).
     pub stall: Option<(u64, usize)>,
 }
 
 impl StandbyState {
-    /// Whether replay is paused: it stands still until somebody lets it go on.
+    /// Whether replay is paused until further notice.
     pub fn is_paused(&self) -> bool {
         self.stall.is_some_and(|(until, _)| until == u64::MAX)
     }
@@ -98,24 +96,24 @@ pub struct PrimaryState {
     pub timeline: u32,
     /// The end of this start's first record.
     pub first: usize,
-    /// Names in force with every process, or on the way out.
+    /// The `synchronous_standby_names` in effect. During a change, some processes still use these.
     pub names: Names,
-    /// Names on the way in: some processes use them already.
+    /// During a change, the new names, which some processes already use.
     pub next_names: Option<Names>,
     /// Counts the changes of the names.
     pub changes: u64,
     pub gate: Gate,
     /// The next transaction id, once it was read.
     pub fence_xid: Option<u64>,
-    /// When the driver has read `fence_xid`.
+    /// When the driver will have read `fence_xid`.
     pub fence_read_at: u64,
     /// Streams by incarnation.
     pub senders: BTreeMap<Incarnation, Sender>,
-    /// Slots made.
+    /// The members that have a replication slot.
     pub prepared: BTreeSet<Incarnation>,
     /// The end positions of the commits that wait for standbys.
     pub waiting: BTreeSet<usize>,
-    /// What a client can see without a cancelled wait: everything up to here.
+    /// Clients can read everything up to this position. Commits with a cancelled wait are not counted.
     pub visible: usize,
     /// A fast stop is under way.
     pub stopping: bool,
@@ -123,29 +121,32 @@ pub struct PrimaryState {
     pub epoch: Epoch,
 }
 
-/// What Postgres does.
+/// The state of a member's PostgreSQL.
 #[derive(Debug, Clone)]
-pub enum State {
-    /// Not running.
+pub enum PostgresState {
     Down,
-    /// Starting; with the names if it starts as a primary.
+    /// Holds the names if the server starts as a primary.
     Starting(Option<Names>),
-    /// In recovery.
     Standby(StandbyState),
-    /// Out of recovery.
     Primary(Box<PrimaryState>),
 }
 
-/// A swap whose outcome is awaited.
+/// A swap that is waiting for its response.
 #[derive(Debug, Clone)]
 pub struct Pending {
+    /// The id of the request, or [`Self::UNKNOWN`].
     pub id: u64,
     pub swap: Swap,
 }
 
+impl Pending {
+    /// The id of a swap whose outcome only the next read of the record can show.
+    pub(crate) const UNKNOWN: u64 = 0;
+}
+
 /// The record as an agent knows it.
 #[derive(Debug, Clone)]
-pub struct Known {
+pub struct KnownRecord {
     pub record: Record,
     pub version: u64,
     /// By the member's clock.
@@ -154,7 +155,7 @@ pub struct Known {
     pub changed_at: Instant,
 }
 
-/// What keeps an agent from doing anything else.
+/// An action that blocks all other actions of its agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LongAct {
     Initdb,
@@ -165,7 +166,7 @@ pub enum LongAct {
 }
 
 impl LongAct {
-    /// Its name in the agent's view.
+    /// The action's name in the agent's view.
     pub fn name(self) -> &'static str {
         match self {
             Self::Initdb => "initdb",
@@ -177,14 +178,11 @@ impl LongAct {
     }
 }
 
-/// What an agent does beside other things, but never twice at once.
+/// An action that can run beside others, but not twice at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShortAct {
-    /// An action on its PostgreSQL.
     Server(ServerActionKind),
-    /// Writing the route.
     Publish,
-    /// Labelling a pod.
     Label,
 }
 
@@ -192,58 +190,71 @@ pub enum ShortAct {
 #[derive(Debug)]
 pub struct Agent {
     pub life: u64,
-    /// What `decide` remembers.
     pub memory: Memory,
-    pub known: Option<Known>,
+    pub known: Option<KnownRecord>,
     /// A slow disk is still writing the newest record to the promise.
     pub keeping: bool,
     /// Why the record cannot be read.
     pub hidden: Option<Hidden>,
-    /// The newest read that found the record unreadable.
+    /// The id of the newest read that found the record unreadable.
     pub hidden_by: u64,
-    /// The time of its newest turn, and what that turn answers about a lost record, if anything.
+    /// The agent's answer about a lost record as of its last decision, with the time of that decision.
     pub kept: Option<(u64, ha::Kept)>,
-    /// Its decision log, when somebody wants it.
+    /// The decision log, if `World::logs` is set.
     pub log: Option<String>,
-    /// When a turn is planned because something changed.
-    pub nudged: u64,
+    /// The time of the decision that `World::wake_agent` scheduled last.
+    pub wakeup_at: u64,
     pub peers: BTreeMap<MemberName, Peer>,
-    /// The route as read last.
+    /// The write route as last read. The outer `None` means that it has not been read yet.
     pub route: Option<Option<(Epoch, Boot)>>,
-    /// A swap under way.
     pub pending: Option<Pending>,
-    /// The long act that is under way: the agent begins nothing beside it.
     pub busy: Option<LongAct>,
-    /// Short acts under way, not to be begun again.
     pub doing: BTreeSet<ShortAct>,
     /// The names that were ordered last. An older order that is still under way has no effect.
     pub names_ordered: Option<Names>,
     pub decision: Decision,
-    /// When it last sent an announcement, by the world's clock.
+    /// When the agent last sent an announcement, by the world's clock.
     pub announced: u64,
-    /// When the record was last asked for, by the world's clock.
+    /// When the agent last requested the record, by the world's clock. Setting it to 0 forces a read.
     pub asked: u64,
-    /// When it first got an answer from a PostgreSQL that it found running, by the world's clock.
-    pub looked: u64,
-    /// When the next turn is scheduled; prevents scheduling a second one.
+    /// When an already running PostgreSQL first answers this agent, by the world's clock.
+    pub first_answer_at: u64,
+    /// When the next periodic decision is scheduled. Prevents scheduling a second one.
     pub next_tick: u64,
+}
+
+impl Agent {
+    /// If `id` is the pending swap, marks its outcome as unknown and forces a read. Returns whether it was.
+    pub(crate) fn lose_outcome_of(&mut self, id: u64) -> bool {
+        let Some(pending) = self.pending.as_mut().filter(|pending| pending.id == id) else { return false };
+        pending.id = Pending::UNKNOWN;
+        self.asked = 0;
+        true
+    }
+
+    /// Drops the actions that were meant for a PostgreSQL that has died, so that none reaches the next one.
+    pub(crate) fn cancel_server_actions(&mut self) {
+        if matches!(self.busy, Some(LongAct::Promotion | LongAct::Stop)) {
+            self.busy = None;
+        }
+        self.doing.clear();
+        self.names_ordered = None;
+    }
 }
 
 /// A running pod.
 #[derive(Debug)]
 pub struct Pod {
-    /// Unique: life of the supervisor.
+    /// Identifies this run of the supervisor.
     pub boot: Boot,
-    /// Its agent, when it runs.
     pub agent: Option<Agent>,
-    /// When the agent was last alive.
+    /// When the agent was last alive. `u64::MAX` marks backends that outlived their postmaster.
     pub beat: u64,
-    /// The life of Postgres.
+    /// Identifies this run of PostgreSQL.
     pub pg: u64,
-    /// What Postgres does.
-    pub state: State,
+    pub state: PostgresState,
     pub terminating: bool,
-    /// When the agent's lease began, as the supervisor was told.
+    /// When the agent's lease began, as the agent last reported to the supervisor.
     pub lease_from: Option<ha::Instant>,
 }
 
@@ -252,7 +263,6 @@ pub struct Member {
     pub name: MemberName,
     pub promise: Promise,
     pub data: Option<Data>,
-    /// Its pod, when it runs.
     pub pod: Option<Pod>,
     /// The agent is frozen until then.
     pub agent_frozen: u64,
@@ -260,26 +270,26 @@ pub struct Member {
     pub supervisor_frozen: u64,
     /// Postgres is frozen until then.
     pub pg_frozen: u64,
-    /// Until then its PostgreSQL serves existing connections, but answers no new one, not even the agent's: a
-    /// lock on a catalogue, or a hanging postmaster.
+    /// Until then PostgreSQL serves open sessions but answers no new connection, not even the agent's. This
+    /// models a catalog lock or a hung postmaster.
     pub unanswered_until: u64,
-    /// Nothing can be written to its disk until then.
+    /// The disk is full until then.
     pub full_until: u64,
-    /// When it last thawed.
+    /// When the member last resumed from a freeze.
     pub thawed: u64,
-    /// The settings that it knows.
+    /// The settings that have reached this member.
     pub settings: Settings,
     /// The version of the object with these settings.
     pub settings_version: u64,
-    /// Somebody has deleted its claim: the volume goes when the pod does.
+    /// The claim was deleted, so the volume disappears when the pod ends.
     pub claim_deleted: bool,
-    /// Since when its node is gone, and its volume with it until the node returns (K14).
+    /// Since when the node, and with it the volume, has been gone (K14).
     pub node_gone: Option<u64>,
-    /// Where its pod runs, or ran last.
+    /// The node on which the pod runs or ran last.
     pub node: u64,
-    /// The identity of its volume, whatever is written on it.
+    /// The true identity of the volume, independent of the incarnation that is stored on it.
     pub volume: u64,
-    /// This is a zombie: an old process of another member that nobody has ended yet (§2).
+    /// This entry is an old process of another member that is still running (`zombie.rs`).
     pub zombie: bool,
     /// The clock's offset in nanoseconds.
     pub offset: u64,
@@ -288,22 +298,21 @@ pub struct Member {
 }
 
 impl Member {
-    /// Its identity now.
     pub fn id(&self) -> MemberId {
         MemberId { name: self.name.clone(), incarnation: self.promise.incarnation }
     }
 
-    /// The member's own `CLOCK_BOOTTIME` at a time of the world.
+    /// The member's own `CLOCK_BOOTTIME` at the world time `now`.
     pub fn clock(&self, now: u64) -> Instant {
         Instant(self.offset + now / 1000 * self.rate)
     }
 
-    /// The time of the world at which the member's clock shows this.
+    /// The world time at which the member's clock shows `at`.
     pub fn world_time(&self, at: Instant) -> u64 {
         at.0.saturating_sub(self.offset) / self.rate.max(1) * 1000 + 1000
     }
 
-    /// What its Postgres has replayed, when it recovers.
+    /// How far this standby has replayed.
     pub fn replayed(&self, now: u64) -> usize {
         let flushed = self.data.as_ref().map_or(0, |data| data.wal.flushed);
         match self.standby().and_then(|standby| standby.stall) {
@@ -314,39 +323,64 @@ impl Member {
 
     pub fn primary(&self) -> Option<&PrimaryState> {
         match &self.pod.as_ref()?.state {
-            State::Primary(primary) => Some(primary),
+            PostgresState::Primary(primary) => Some(primary),
             _ => None,
         }
     }
 
     pub fn primary_mut(&mut self) -> Option<&mut PrimaryState> {
         match &mut self.pod.as_mut()?.state {
-            State::Primary(primary) => Some(primary),
+            PostgresState::Primary(primary) => Some(primary),
             _ => None,
         }
     }
 
     pub fn standby(&self) -> Option<&StandbyState> {
         match &self.pod.as_ref()?.state {
-            State::Standby(standby) => Some(standby),
+            PostgresState::Standby(standby) => Some(standby),
             _ => None,
         }
     }
 
     pub fn standby_mut(&mut self) -> Option<&mut StandbyState> {
         match &mut self.pod.as_mut()?.state {
-            State::Standby(standby) => Some(standby),
+            PostgresState::Standby(standby) => Some(standby),
             _ => None,
         }
     }
 
-    /// Its agent, if it is still this life.
+    pub fn boot(&self) -> Option<Boot> {
+        self.pod.as_ref().map(|pod| pod.boot)
+    }
+
+    pub fn has_open_gate(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.gate == Gate::Open)
+    }
+
+    pub fn agent(&self) -> Option<&Agent> {
+        self.pod.as_ref()?.agent.as_ref()
+    }
+
+    /// The agent, unless the one with this life has ended.
     pub fn agent_mut(&mut self, life: u64) -> Option<&mut Agent> {
         self.pod.as_mut()?.agent.as_mut().filter(|agent| agent.life == life)
     }
 
     pub fn agent_life(&self) -> Option<u64> {
-        Some(self.pod.as_ref()?.agent.as_ref()?.life)
+        Some(self.agent()?.life)
+    }
+
+    /// The newest record that the running agent has seen.
+    pub(crate) fn known_record(&self) -> Option<&Record> {
+        Some(&self.agent()?.known.as_ref()?.record)
+    }
+
+    /// Stores the record in the promise, if the pod is running.
+    pub(crate) fn keep_record(&mut self, record: &Record) {
+        if let Some(boot) = self.boot() {
+            let id = self.id();
+            self.promise.keep(record, &id, boot);
+        }
     }
 
     pub fn pg_life(&self) -> Option<u64> {

@@ -1,12 +1,12 @@
-//! Errors that the model of PostgreSQL could have, one at a time.
+//! Deliberate errors that can be switched on in the model of PostgreSQL, one at a time.
 //!
-//! The comparison with real servers must find each of them (`tests/differential`): otherwise the model could be
-//! wrong without anybody noticing. The simulator's worlds have none.
+//! The comparison with real servers (`tests/differential`) must detect each of them, which shows that it
+//! would also detect a real error in the model. Normal simulator runs have none of them.
 
 use crate::member::Data;
 use crate::world::World;
 
-/// What a wrong model would believe of PostgreSQL.
+/// A false belief about PostgreSQL. Each variant's comment states the false belief.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Misreading {
     /// What a walsender has sent counts as flushed.
@@ -15,7 +15,7 @@ pub enum Misreading {
     ReplayedIsFlushed,
     /// A standby's readers see everything that it has received, even while replay is paused.
     ReceivedIsReplayed,
-    /// Other names are in force as soon as they are read, whatever the checkpointer does (P5).
+    /// New `synchronous_standby_names` take effect at the reload, without the checkpointer (P5).
     NamesAtOnce,
     /// Any standby counts, named or not.
     AnybodyCounts,
@@ -37,7 +37,7 @@ pub enum Misreading {
     NextTimeline,
     /// A start without `standby.signal` recovers to the newest timeline, not to the control file's (P24).
     NewestTimeline,
-    /// A standby that is ahead of the fork follows (P12).
+    /// A standby that is ahead of the fork can still stream (P12).
     StrangerFollows,
     /// A fast stop does not send the shutdown checkpoint (P23).
     StopSendsNothing,
@@ -74,10 +74,10 @@ impl Misreading {
 }
 
 impl World {
-    /// Commits that are hidden after a promotion. Without a misreading there are none: a promotion shows every
-    /// commit in its log, whether it was waited for or not (P6).
+    /// The commits that stay hidden after a promotion under [`Misreading::PromotionHides`]. In reality a
+    /// promotion shows every commit in its log, including those that were still waiting (P6).
     pub(crate) fn hidden_by_a_promotion(&self, m: usize) -> Vec<usize> {
-        let ours = self.members.get(m).and_then(|member| member.data.as_ref());
+        let ours = self.data(m);
         let Some(ours) = ours.filter(|_| self.misreading == Some(Misreading::PromotionHides)) else {
             return Vec::new();
         };

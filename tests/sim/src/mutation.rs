@@ -1,11 +1,11 @@
-//! The mutations: rules that can be switched off, one at a time. Either an invariant fails without the rule, or
-//! the rule serves only redundancy or progress.
+//! The mutations, each of which switches one rule off. Either an invariant then fails, or the rule serves
+//! only redundancy or progress.
 
 use ha::{Rule, Rules};
 
 use crate::run::Kind;
 
-/// Rules of the driver, the operator and PostgreSQL, not of `decide`.
+/// Switches for the rules outside `decide`: those of the driver, the operator and PostgreSQL.
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct WorldRules {
@@ -15,9 +15,9 @@ pub struct WorldRules {
     pub seal_durable: bool,
     /// The API server compares versions.
     pub compare_and_swap: bool,
-    /// The names of the new electorate are in force before the promotion (I7).
+    /// The new electorate's `synchronous_standby_names` are in effect before the promotion (I7).
     pub names_before_promotion: bool,
-    /// Names count only when they are surely in force (P5).
+    /// New names count only once every process uses them (P5).
     pub names_surely_in_force: bool,
     /// A standby flushes before it acknowledges.
     pub flush_before_reply: bool,
@@ -25,11 +25,11 @@ pub struct WorldRules {
     pub new_incarnation: bool,
     /// The end of the log is measured, not taken from a hint (P8).
     pub measure_end: bool,
-    /// Timeline files are planted, so that a promotion takes the recorded timeline (P11).
+    /// History files are written before a promotion, so that it takes the recorded timeline (P11).
     pub plant_timelines: bool,
     /// Files of a promotion that did not complete are removed (P11).
     pub remove_planted: bool,
-    /// `standby.signal` is made before every start without authority (P24).
+    /// `standby.signal` is created before every start without a fence token (P24).
     pub signal_before_start: bool,
     /// The gate is closed before every start and every promotion (P6, P21).
     pub close_gate: bool,
@@ -43,7 +43,7 @@ pub struct WorldRules {
     pub mark_rewinding: bool,
     /// `restore_command` is cleared before a promotion (§4 step 6).
     pub strip_restore: bool,
-    /// Deadlines use `CLOCK_BOOTTIME`, which nobody can set (§5).
+    /// Deadlines use `CLOCK_BOOTTIME`, which cannot be set (§5).
     pub boottime: bool,
     /// The kubelet kills a container whose PID 1 does not answer (§5).
     pub liveness_probe: bool,
@@ -53,18 +53,18 @@ pub struct WorldRules {
     pub give_up_spare_only: bool,
     /// The operator reads the record once more before it gives up a volume (K14, S6).
     pub give_up_rereads: bool,
-    /// A lost record is restored only when everybody has said what it keeps (§2).
+    /// A lost record is restored only after all members have answered (§2).
     pub rebuild_with_all: bool,
-    /// A member says what it keeps of a lost record only while it misses the record itself and does not write
-    /// it (§2).
+    /// A member answers about a lost record only after it has found the record missing itself, and while it
+    /// has no write pending (§2).
     pub rebuild_closed: bool,
-    /// A restored record replaces the object that was there when everybody was asked (§2).
+    /// A restored record replaces the empty Lease that existed when the members were asked (§2).
     pub rebuild_in_place: bool,
-    /// A leader keeps the record before it sets its names (§2, I9).
+    /// A leader stores the record on disk before it sets the names from it (§2, I9).
     pub keep_before_names: bool,
     /// The state of a standby that accepts no connections is known from its files (P29).
     pub act_without_session: bool,
-    /// A copy that an electorate counts on stays until its replacement is complete (S6).
+    /// A copy that an electorate names stays until its replacement is complete (S6).
     pub keep_counted_copies: bool,
 }
 
@@ -103,39 +103,39 @@ impl Default for WorldRules {
     }
 }
 
-/// Says why the protocol needs a rule. The table of mutations uses the same categories.
+/// The purpose of a rule, as the table of mutations shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serves {
-    /// An invariant breaks without it.
+    /// An invariant fails without the rule.
     Safety,
-    /// Another rule protects as well: an invariant breaks only without both.
+    /// The named rule gives the same protection, so an invariant fails only without both.
     Redundancy(&'static str),
-    /// Nothing is lost without it, but the cluster pays more of this.
+    /// Nothing is lost without the rule, but this cost rises.
     Progress(Cost),
 }
 
-/// What a missing rule of progress costs.
+/// A cost that a progress rule reduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
     /// Time in which nothing is acknowledged.
     Gaps,
-    /// Terms: elections, and leaders that raise their epoch.
+    /// The number of epochs, from elections and from leaders that raise their epoch.
     Epochs,
 }
 
 /// A rule switched off.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutation {
-    /// Its name on the command line and in the table.
+    /// The name on the command line and in the table.
     pub name: &'static str,
-    /// What is switched off, in words.
+    /// The description in the table.
     pub what: &'static str,
     pub serves: Serves,
     /// Faults that are made much more frequent, to expose the mutation sooner.
     pub focus: &'static [&'static str],
-    /// In worlds of asynchronous mode.
+    /// The mutation is tested in asynchronous mode.
     pub asynchronous: bool,
-    /// Without it only progress fails (L1), because other rules prevent a loss.
+    /// Only liveness fails without the rule (L1), because other rules prevent a loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
 }
@@ -154,14 +154,14 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
 }
 
 impl Mutation {
-    /// The rules without this one.
+    /// All rules except this one.
     pub fn rules(&self) -> (Rules, WorldRules) {
         let (mut rules, mut world) = (Rules::default(), WorldRules::default());
         self.switch_off(&mut rules, &mut world);
         (rules, world)
     }
 
-    /// Switches this rule off, beside those that are off already.
+    /// Switches this rule off, in addition to those that are already off.
     pub fn switch_off(&self, rules: &mut Rules, world: &mut WorldRules) {
         (self.switch)(rules, world);
     }
@@ -291,7 +291,7 @@ impl Mutation {
             "a recorded leader starts as primary without a fresh authority (§4): it starts again for ever, behind its gate",
             |r, _| r.switch_off(Rule::StartAsStandby),
         )
-        // The gate and the leader's own fencing prevent a loss
+        // The gate and the leader's own fencing prevent a loss.
         .standing_still(),
         safety(
             "initialise-again",
@@ -375,7 +375,7 @@ impl Mutation {
             |_, w| w.remove_planted = false,
         )
         .focused(&["promotion"])
-        // The member has lost nothing and still seals itself. There is only one copy less (L1).
+        // The member loses nothing and can still seal itself, but it never streams again (L1).
         .standing_still(),
         safety(
             "restore-command-kept",

@@ -1,34 +1,36 @@
-//! The table of mutations: the rule, what is switched off, the invariant that fails, and after how many seeds.
+//! Builds the table of mutations: the rule, what is switched off, the invariant that fails, and after how
+//! many seeds.
 //!
-//! If no invariant fails without a rule, the table must show the rule's purpose. A redundant rule names a second rule:
-//! some seed fails without both, and passes with either one. A progress rule names the cost of its absence, measured in
-//! the same worlds. If data is lost without such a rule, the check of the table fails.
+//! If no invariant fails without a rule, the table must show the rule's purpose. A redundancy rule names a
+//! second rule, and some seed must fail without both but pass with either one. A progress rule names a cost
+//! that must rise without it on the same seeds. If data is lost without a redundancy or progress rule, the
+//! check of the table fails.
 
 use std::fmt::Write;
 
 use ha::Rules;
 
 use crate::mutation::{Cost, Mutation, Serves, WorldRules};
-use crate::run::{Kind, Outcome, run};
+use crate::run::{Kind, SeedOutcome, run};
 
-/// Where the table stands in a document.
+/// The markers around the table in a document.
 const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
 /// How many seeds must run without a loss when a redundancy or progress rule is switched off.
-const COMPARED: u64 = 150;
+const COMPARED_SEEDS: u64 = 150;
 /// How many more seeds are searched for a safety violation after the first that only stalls (L1).
-const LONGER: u64 = 150;
+const EXTRA_SEEDS: u64 = 150;
 
 /// The number of seeds tried, and the text of the violation.
 type Caught = (u64, String);
 
-/// What became of one mutation.
+/// The result of testing one mutation.
 #[derive(Debug)]
 pub struct Row {
     pub mutation: &'static Mutation,
     /// The invariant that fails. For a redundant rule, the one that fails without both rules.
     pub caught: Option<Caught>,
-    /// What a rule of progress saves.
+    /// The "caught by" text of a redundancy or progress rule.
     shown: String,
     /// Set if the result contradicts the mutation's declared purpose.
     pub wrong: Option<String>,
@@ -71,7 +73,7 @@ fn is_loss(violation: &str) -> bool {
     !violation.starts_with('L')
 }
 
-fn whole(seed: u64, kind: Kind) -> Outcome {
+fn run_with_all_rules(seed: u64, kind: Kind) -> SeedOutcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
 }
 
@@ -84,7 +86,7 @@ pub fn examine(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     }
 }
 
-/// The first of these seeds that fails without the rule, and not with it.
+/// Finds the first seed that fails without the rule and passes with it.
 fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let kind = mutation.kind();
@@ -92,15 +94,15 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
         let wrong = caught.is_none().then(|| String::from("nothing misses it"));
         Row { mutation, caught, shown: String::new(), wrong }
     };
-    // A world that only stands still (L1) may lose something with another seed, so look for that for a while.
+    // If a seed only stalls (L1), keep searching for a while, because another seed may lose data.
     let mut stands_still: Option<Caught> = None;
     for seed in from..from.saturating_add(seeds) {
-        if stands_still.as_ref().is_some_and(|(after, _)| seed - from >= after + LONGER) {
+        if stands_still.as_ref().is_some_and(|(after, _)| seed - from >= after + EXTRA_SEEDS) {
             break;
         }
         // A seed that fails with every rule on says nothing about this one.
         if let Some(violation) = run(seed, rules, world_rules, kind, false).violation
-            && whole(seed, kind).violation.is_none()
+            && run_with_all_rules(seed, kind).violation.is_none()
         {
             let loses = is_loss(&violation);
             let caught = (seed - from + 1, violation);
@@ -126,11 +128,11 @@ fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seed
     let (other_rules, other_world) = other.rules();
     let (mut caught, mut wrong, mut still) = (None, None, None);
     for seed in from..from.saturating_add(seeds) {
-        if seed - from >= COMPARED && caught.is_some() {
+        if seed - from >= COMPARED_SEEDS && caught.is_some() {
             break;
         }
         let alone = run(seed, rules, world_rules, kind, false).violation;
-        if let Some(violation) = alone.filter(|_| whole(seed, kind).violation.is_none()) {
+        if let Some(violation) = alone.filter(|_| run_with_all_rules(seed, kind).violation.is_none()) {
             if is_loss(&violation) {
                 wrong = Some(format!("seed {seed} misses it alone: {violation}"));
                 break;
@@ -168,8 +170,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let mut wrong = None;
     // With a focus, use only even seeds: their worlds have no other faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
-    for seed in (0..COMPARED).map(|number| from.next_multiple_of(step) + number * step) {
-        let (kept, missing) = (whole(seed, kind), run(seed, rules, world_rules, kind, false));
+    for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
+        let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));
         if let Some(violation) = missing.violation.as_ref().filter(|_| kept.violation.is_none())
             && is_loss(violation)
         {
@@ -180,7 +182,7 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
         without.add(&missing);
     }
     let (kept, missing) = (with.of(cost), without.of(cost));
-    // A tenth more cannot be chance in so many worlds.
+    // Require an increase of more than 10 %, which is beyond chance over this many seeds.
     if wrong.is_none() && missing * 10 <= kept * 11 {
         wrong = Some(format!("it saves nothing: {with:?} with it, {without:?} without"));
     }
@@ -189,7 +191,7 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
         Cost::Epochs => "terms",
     };
     let still = without.still.as_deref().map_or("none", invariant);
-    let shown = format!("{still}: progress. {kept} {what} in {COMPARED} worlds, {missing} without it");
+    let shown = format!("{still}: progress. {kept} {what} in {COMPARED_SEEDS} worlds, {missing} without it");
     Row { mutation, caught: None, shown, wrong }
 }
 
@@ -203,7 +205,7 @@ struct Sum {
 }
 
 impl Sum {
-    fn add(&mut self, outcome: &Outcome) {
+    fn add(&mut self, outcome: &SeedOutcome) {
         self.gaps += outcome.gaps / crate::dice::SECOND;
         self.epochs += outcome.epochs;
         self.elections += outcome.elections;
@@ -231,8 +233,8 @@ pub fn markdown(rows: &[Row]) -> String {
     table
 }
 
-/// The document with this table in it; appended when it has no place for it yet.
-pub fn written(document: &str, table: &str) -> String {
+/// Returns the document with this table between its markers, or appended if it has no markers.
+pub fn with_table(document: &str, table: &str) -> String {
     let block = format!("{BEGIN}\n\n{table}\n{END}");
     match (document.find(BEGIN), document.find(END)) {
         (Some(begin), Some(end)) if begin < end => {

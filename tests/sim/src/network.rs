@@ -7,29 +7,29 @@ use crate::dice::Dice;
 pub struct Link {
     /// False while the link is cut.
     pub up: bool,
-    /// Lost announcements in a thousand, besides those of the whole network.
+    /// Per mille of announcements that are lost, in addition to the network-wide loss.
     pub loss: u64,
-    /// Announcements that come twice, in a thousand, besides those of the whole network.
+    /// Per mille of announcements that are duplicated, in addition to the network-wide rate.
     pub twice: u64,
-    /// Milliseconds more than usual, at most.
+    /// The maximum extra delay in milliseconds.
     pub delay: u64,
 }
 
 /// A link without a fault.
-const WHOLE: Link = Link { up: true, loss: 0, twice: 0, delay: 0 };
+const HEALTHY: Link = Link { up: true, loss: 0, twice: 0, delay: 0 };
 
 /// The state of all links.
 #[derive(Debug)]
 pub struct Network {
     /// `links[from][to]`.
     links: Vec<Vec<Link>>,
-    /// Each member's way to the API server, both directions.
-    pub api: Vec<bool>,
-    /// Lost announcements in a thousand.
+    /// Whether each member's link to the API server is up, in both directions.
+    api: Vec<bool>,
+    /// Per mille of announcements that are lost.
     pub loss: u64,
-    /// Announcements that come twice, in a thousand.
+    /// Per mille of announcements that are duplicated.
     pub twice: u64,
-    /// Usual delay in milliseconds, at most.
+    /// The maximum normal delay in milliseconds.
     pub delay: u64,
 }
 
@@ -39,18 +39,40 @@ impl Network {
         let loss = if dice.permille(300) { dice.between(0, 200) } else { 0 };
         let twice = if dice.permille(300) { dice.between(0, 100) } else { 0 };
         let delay = if dice.permille(200) { dice.between(20, 150) } else { dice.between(1, 5) };
-        Self { links: vec![vec![WHOLE; n]; n], api: vec![true; n], loss, twice, delay }
+        Self { links: vec![vec![HEALTHY; n]; n], api: vec![true; n], loss, twice, delay }
     }
 
     pub fn link(&self, from: usize, to: usize) -> Link {
-        self.links.get(from).and_then(|row| row.get(to)).copied().unwrap_or(WHOLE)
+        self.links.get(from).and_then(|row| row.get(to)).copied().unwrap_or(HEALTHY)
     }
 
     pub fn link_mut(&mut self, from: usize, to: usize) -> Option<&mut Link> {
         self.links.get_mut(from).and_then(|row| row.get_mut(to))
     }
 
-    /// Whether a message passes now.
+    /// Cuts one direction of a link.
+    pub fn cut(&mut self, from: usize, to: usize) {
+        if let Some(link) = self.link_mut(from, to) {
+            link.up = false;
+        }
+    }
+
+    pub fn cut_both(&mut self, one: usize, other: usize) {
+        self.cut(one, other);
+        self.cut(other, one);
+    }
+
+    pub fn reaches_api(&self, m: usize) -> bool {
+        self.api.get(m).copied().unwrap_or(false)
+    }
+
+    /// Restores or cuts this member's link to the API server.
+    pub fn set_api(&mut self, m: usize, up: bool) {
+        if let Some(link) = self.api.get_mut(m) {
+            *link = up;
+        }
+    }
+
     pub fn passes(&self, from: usize, to: usize) -> bool {
         from == to || self.link(from, to).up
     }
@@ -60,7 +82,7 @@ impl Network {
         for other in 0..self.links.len() {
             for (from, to) in [(m, other), (other, m)] {
                 if let Some(link) = self.link_mut(from, to) {
-                    *link = Link { up, ..WHOLE };
+                    *link = Link { up, ..HEALTHY };
                 }
             }
         }
@@ -69,7 +91,7 @@ impl Network {
     /// Adds a member that has the same links as this one.
     pub fn grow(&mut self, like: usize) {
         for row in &mut self.links {
-            row.push(row.get(like).copied().unwrap_or(WHOLE));
+            row.push(row.get(like).copied().unwrap_or(HEALTHY));
         }
         self.links.push(self.links.get(like).cloned().unwrap_or_default());
         self.api.push(self.api.get(like).copied().unwrap_or(true));
@@ -78,7 +100,7 @@ impl Network {
     /// Restores all links. The network-wide loss and delay stay.
     pub fn mend(&mut self) {
         for row in &mut self.links {
-            row.fill(WHOLE);
+            row.fill(HEALTHY);
         }
         self.api.fill(true);
     }

@@ -1,15 +1,15 @@
-//! The operator: no process, one, or two at once, of this version or an older one, each with a view that lags
-//! behind.
+//! Models the operator as zero, one or two processes of the current or an older version, each with a lagging
+//! view.
 //!
-//! It does only what concerns the protocol. It writes the users' settings for the members, empties the write
-//! route when its pod is gone (K3), gives up a volume whose node is gone (K14), and creates the record. In the
-//! product a Lease lets only one process act. Here both may, because no rule may depend on that Lease. No
-//! failover needs the operator, because members use the last settings that reached them (§1.4): in many worlds
-//! it is missing for a while. L2 judges what it writes after the faults.
+//! Only its part in the protocol is modeled. It writes the users' settings for the members, empties the write
+//! route when its pod is gone (K3), gives up a volume whose node is gone (K14), and creates the record. In
+//! the product a Lease lets only one process act. Here both may act, because safety must not depend on that
+//! Lease. The operator is often down for a while, since a failover must not need it: members use the last
+//! settings that reached them (§1.4). L2 checks what it writes after the last fault.
 //!
-//! As in the product, the record exists before the first pod, and is created only when there are no claims
-//! either. An older version looks only at the record: when somebody deletes it, that version creates an
-//! uninitialised one (K15). This version restores what all members keep (`lost_record.rs`).
+//! As in the product, the record exists before the first pod, and the current version restores a deleted
+//! record from the members' copies (`lost_record.rs`). The older version replaces a deleted record with an
+//! uninitialised one (K15).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,15 +19,15 @@ use ha::{Boot, Epoch, Incarnation, MemberId, NotRebuilt, Phase, Record, Settings
 use crate::api_server::Hidden;
 use crate::dice::{Dice, SECOND};
 use crate::event::Event;
-use crate::lost_record::Attempt;
+use crate::lost_record::RebuildAttempt;
 use crate::world::World;
 
-/// After a node is gone, its pods are removed after so long, and new ones wait for a node.
+/// How long after the loss of a node its pods are deleted and their replacements wait for a node.
 const NODE_LOST: u64 = 7 * SECOND;
 
 /// An operator's cached view of the record and the write route.
 #[derive(Debug, Clone)]
-struct Look {
+struct CachedView {
     at: u64,
     record: Rc<Record>,
     route: Option<(Epoch, Boot)>,
@@ -35,25 +35,25 @@ struct Look {
 
 /// A running process of the operator.
 #[derive(Debug)]
-pub(crate) struct Copy {
+pub(crate) struct OperatorProcess {
     pub(crate) life: u64,
-    /// An older version. It knows neither pauses nor forced promotions nor priorities, empties the route of
-    /// whoever is not the recorded leader, and creates a record whenever there is none.
+    /// The process runs the older version, which ignores pauses, forced promotions and priorities, empties a
+    /// route that does not point at the recorded leader, and creates a record whenever there is none.
     older: bool,
-    /// How far its views of the settings, the record and the route lag behind, in nanoseconds.
+    /// How far its view of the settings, the record and the route lags, in nanoseconds.
     lag: u64,
-    /// The newest settings that it has seen. Its view never goes back.
+    /// The index into `Operators::wishes` of the newest settings that it has seen. Never decreases.
     seen: usize,
-    saw: Option<Look>,
+    saw: Option<CachedView>,
 }
 
 /// All processes of the operator, and what they write.
 #[derive(Debug)]
 pub struct Operators {
     pub(crate) dice: Dice,
-    pub(crate) copies: Vec<Copy>,
+    pub(crate) copies: Vec<OperatorProcess>,
     /// Attempts to restore a lost record, with the answers so far.
-    pub(crate) attempts: BTreeMap<u64, Attempt>,
+    pub(crate) attempts: BTreeMap<u64, RebuildAttempt>,
     /// Why the last attempt to restore the record failed.
     pub(crate) not_rebuilt: Option<NotRebuilt>,
     /// The users' settings, each with the time of the change.
@@ -67,9 +67,9 @@ pub struct Operators {
 
 impl Operators {
     fn start(&mut self, life: u64, older: bool, lag: u64) {
-        // It reads everything once before it does anything.
+        // A new process begins with the current settings.
         let seen = self.wishes.len().saturating_sub(1);
-        self.copies.push(Copy { life, older, lag, seen, saw: None });
+        self.copies.push(OperatorProcess { life, older, lag, seen, saw: None });
     }
 }
 
@@ -90,7 +90,8 @@ impl World {
         self.run_operators(&[(false, 0)]);
     }
 
-    /// Replaces all processes by these: an older version or not, and how far its views lag behind.
+    /// Replaces all operator processes. Each pair says whether the process runs the older version, and its
+    /// lag.
     fn run_operators(&mut self, copies: &[(bool, u64)]) {
         let lives: Vec<u64> = copies.iter().map(|_| self.id()).collect();
         let Some(operators) = &mut self.operators else { return };
@@ -121,12 +122,12 @@ impl World {
         self.run_operators(copies);
         self.later(until, Event::Heal(crate::faults::Heal::Operators));
         if what == 3 && self.dice.permille(600) {
-            // The version that creates a record whenever there is none.
+            // Delete the record, so that the older version creates an uninitialised one.
             self.lose_record(Hidden::Missing);
         }
     }
 
-    /// Every process runs soon, because it has seen that something was deleted.
+    /// Makes every operator process reconcile soon, as a watch event about a deletion does.
     pub(crate) fn wake_operators(&mut self) {
         let Some(all) = &mut self.operators else { return };
         let looks: Vec<(u64, u64)> =
@@ -143,13 +144,13 @@ impl World {
         self.run_operators(&[(false, lag)]);
     }
 
-    /// Runs one process of this version again, whose views hardly lag.
+    /// Returns to a single process of the current version without lag.
     pub(crate) fn restart_operator(&mut self) {
         self.run_operators(&[(false, 0)]);
     }
 
-    /// A user changed the settings. Each process of the operator learns of it in its own time, and each member
-    /// learns what a process wrote. Without a modelled operator, members learn of it directly.
+    /// Called after a user changed the settings. Each operator process sees the change after its own delay,
+    /// and members see what a process then writes. Without an operator, members get the change directly.
     pub(crate) fn publish_settings(&mut self) {
         let wanted = Rc::new(self.settings.clone());
         let now = self.now;
@@ -169,8 +170,9 @@ impl World {
         }
     }
 
-    /// A prompt operator has written the settings, and this member learns of them after so many nanoseconds.
-    pub(crate) fn wish_soon(&mut self, m: usize, soon: u64) {
+    /// Writes the settings at once, as an operator without lag would. Member `m` sees them after `soon`
+    /// nanoseconds.
+    pub(crate) fn deliver_settings_soon(&mut self, m: usize, soon: u64) {
         let wanted = Rc::new(self.settings.clone());
         let Some(mut all) = self.operators.take() else {
             self.later(soon, Event::Wishes { m, version: 0, settings: wanted });
@@ -184,7 +186,8 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// Writes the object with the settings. Every member sees its versions in order, in its own time.
+    /// Writes the settings object. Each member sees it after its own delay, which `first` fixes for one
+    /// member.
     fn write_settings(&mut self, all: &mut Operators, settings: Rc<Settings>, first: Option<(usize, u64)>) {
         all.settings = settings;
         all.version += 1;
@@ -199,7 +202,7 @@ impl World {
 
     /// A watch delivers the settings to this member.
     pub(crate) fn apply_settings(&mut self, m: usize, version: u64, settings: &Rc<Settings>) {
-        let reached = self.net.api.get(m).copied().unwrap_or(false) && !self.api.down;
+        let reached = self.net.reaches_api(m) && !self.api.down;
         if version > 0 && !reached {
             self.later(SECOND / 2, Event::Wishes { m, version, settings: settings.clone() });
             return;
@@ -212,7 +215,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// One process reconciles everything.
+    /// Runs one reconcile of one operator process.
     pub(crate) fn reconcile(&mut self, life: u64, again: bool) {
         let Some(mut all) = self.operators.take() else { return };
         if let Some(mut copy) =
@@ -230,7 +233,7 @@ impl World {
         self.operators = Some(all);
     }
 
-    fn run_operator_turn(&mut self, all: &mut Operators, copy: &mut Copy) {
+    fn run_operator_turn(&mut self, all: &mut Operators, copy: &mut OperatorProcess) {
         let seen = all.wishes.iter().rposition(|(since, _)| since + copy.lag <= self.now).unwrap_or(0);
         copy.seen = copy.seen.max(seen);
         if let Some((_, wanted)) = all.wishes.get(copy.seen).cloned() {
@@ -241,8 +244,8 @@ impl World {
             }
         }
         let paused = !copy.older && all.settings.paused;
-        // The record and the route come from the cache, but the pods are listed afresh.
-        if let Some(Look { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
+        // The record and the route come from the cache, but the pods are listed without it.
+        if let Some(CachedView { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
             self.check_route(all, copy.older, &record, route);
             let writable =
                 record.leader.as_ref().is_some_and(|leader| route == Some((record.epoch, leader.boot)));
@@ -253,17 +256,17 @@ impl World {
         if copy.older {
             self.create_record(all);
         } else if !paused {
-            self.look_for_the_record(all, copy.life);
+            self.restore_record_if_missing(all, copy.life);
         }
         let due = copy.saw.as_ref().is_none_or(|saw| self.now - saw.at >= copy.lag);
         if due && self.api.hidden.is_none() {
             let record = Rc::new(self.api.record.clone());
-            copy.saw = Some(Look { at: self.now, record, route: self.api.route });
+            copy.saw = Some(CachedView { at: self.now, record, route: self.api.route });
         }
     }
 
-    /// The settings as members get them. During a pause, only `paused` changes. Members on lost nodes are asked to
-    /// leave.
+    /// The settings as members get them. During a pause, only `paused` changes. Members on lost nodes are
+    /// asked to leave.
     fn render(&self, wanted: &Settings, told: &Settings, older: bool) -> Settings {
         if older {
             let priorities = std::collections::BTreeMap::new();
@@ -278,8 +281,8 @@ impl World {
         Settings { leaving, ..wanted.clone() }
     }
 
-    /// Empties the write route if its pod is gone. The pods are listed after the route was read, and the write
-    /// names the version that was read (K3).
+    /// Empties the write route if its pod is gone. The pods are listed after the route was read, and the
+    /// write names the version that was read (K3).
     fn check_route(
         &mut self,
         all: &mut Operators,
@@ -341,15 +344,15 @@ impl World {
         }
     }
 
-    /// Whether the Node object is gone and the member's new pod has no node, which takes a while.
+    /// Whether the member's node has been gone for long enough that its new pod is waiting for a node.
     fn is_node_lost(&self, m: usize) -> bool {
         self.members.get(m).is_some_and(|member| {
             member.pod.is_none() && member.node_gone.is_some_and(|since| self.now - since > NODE_LOST)
         })
     }
 
-    /// Reads everything once more, because the record must still be as it was `seen`. Then deletes the claim by
-    /// its UID, and the member starts on another node with an empty volume.
+    /// With `seen`, checks that the record is unchanged and schedules the deletion. Without it, deletes the
+    /// claim by its UID, and the member starts on another node with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
         if self.api.down || !same || !self.is_node_lost(m) {
@@ -378,8 +381,9 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). Skipped unless every
-    /// member keeps the newest record: otherwise a member could not notice, and no protocol survives that.
+    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). Skipped unless
+    /// every member keeps the newest record: otherwise a member could not notice, and no protocol survives
+    /// that.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

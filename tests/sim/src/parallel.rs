@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Runs `work` for each number from 0 below `count`, until `enough` accepts a result. Returns the results by
-/// number, and the processor time of all threads in seconds.
+/// Runs `work` for each number in `0..count`, until `enough` accepts a result. Returns the results sorted by
+/// number, and the CPU time of all threads in seconds.
 pub fn all<T: Send>(
     jobs: usize,
     count: u64,

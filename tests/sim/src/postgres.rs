@@ -1,24 +1,26 @@
-//! The model of one PostgreSQL server: start, crash, stop, promotion in steps, commits and their wait.
+//! The model of one PostgreSQL server: start, crash, stop, and the steps of a promotion.
 
-use ha::{Gate, Incarnation, Names};
+mod commits;
+
+use ha::{Gate, Names};
 
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
-use crate::member::{LongAct, PrimaryState, Sender, StandbyState, State};
+use crate::member::{LongAct, PostgresState, PrimaryState, Sender, StandbyState};
 use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// Ends every process of this PostgreSQL. What was written stays. Clients do not learn what became of
-    /// waiting commits.
+    /// Kills every process of this PostgreSQL. Written WAL survives. Clients never learn the outcome of
+    /// commits that were waiting.
     pub fn kill_postgres(&mut self, m: usize) {
         let life = self.id();
         self.close_all(m);
         let Some(member) = self.members.get_mut(m) else { return };
         let Some(pod) = &mut member.pod else { return };
-        let was = std::mem::replace(&mut pod.state, State::Down);
+        let was = std::mem::replace(&mut pod.state, PostgresState::Down);
         pod.pg = life;
-        if let (State::Primary(primary), Some(data), Some(Misreading::CrashLosesWaiting)) =
+        if let (PostgresState::Primary(primary), Some(data), Some(Misreading::CrashLosesWaiting)) =
             (&was, &mut member.data, self.misreading)
             && let Some(first) = primary.waiting.first()
         {
@@ -26,19 +28,11 @@ impl World {
             data.wal.flushed = data.wal.end();
         }
         if let Some(agent) = &mut pod.agent {
-            if matches!(agent.busy, Some(LongAct::Promotion | LongAct::Stop)) {
-                agent.busy = None;
-            }
-            agent.doing.clear();
-            // An order for the old PostgreSQL must not reach the next one.
-            agent.names_ordered = None;
+            agent.cancel_server_actions();
         }
-        if let (Some(data), false) = (&mut member.data, matches!(was, State::Down)) {
+        if let (Some(data), false) = (&mut member.data, matches!(was, PostgresState::Down)) {
             data.clean = false;
-            match was {
-                State::Standby(_) | State::Starting(None) => data.was_standby = true,
-                _ => data.was_standby = false,
-            }
+            data.was_standby = matches!(was, PostgresState::Standby(_) | PostgresState::Starting(None));
         }
         member.pg_frozen = 0;
         member.unanswered_until = 0;
@@ -48,13 +42,13 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Begins a start, as a standby, or with these names as a primary.
+    /// Begins a start: as a primary if `primary` holds its names, otherwise as a standby.
     pub fn start_postgres(&mut self, m: usize, primary: Option<Names>) {
         let delay =
             if self.dice.permille(100) { self.dice.millis(500, 4000) } else { self.dice.millis(50, 400) };
         let pg = self.id();
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
-        if !matches!(pod.state, State::Down) {
+        let Some(pod) = self.pod_mut(m) else { return };
+        if !matches!(pod.state, PostgresState::Down) {
             return;
         }
         let upstream = self.catch_up_from(m);
@@ -89,8 +83,8 @@ impl World {
             }
         }
         self.say(|| format!("pg-{m} Postgres starts{}", if primary.is_some() { " as primary" } else { "" }));
-        let Some(pod) = self.members.get_mut(m).and_then(|member| member.pod.as_mut()) else { return };
-        pod.state = State::Starting(primary);
+        let Some(pod) = self.pod_mut(m) else { return };
+        pod.state = PostgresState::Starting(primary);
         self.later(delay, Event::Started { m, pg });
     }
 
@@ -116,24 +110,26 @@ impl World {
         data.wal.flushed = data.wal.end();
         data.clean = false;
         data.control = data.backup_label.take().unwrap_or(data.control);
-        match std::mem::replace(&mut pod.state, State::Down) {
-            State::Starting(None) if data.signal => {
+        match std::mem::replace(&mut pod.state, PostgresState::Down) {
+            PostgresState::Starting(None) if data.signal => {
                 data.was_standby = true;
-                // It answers as soon as it is consistent, and still has WAL to replay.
+                // The standby accepts connections once it is consistent, and may still have WAL to replay.
                 let at = data.wal.end().saturating_sub(usize::try_from(behind).unwrap_or(0));
                 let stall = slow.then_some((now + until, at.max(data.consistent_at)));
-                // Use separate dice, so that seeds in which the standby accepts connections are unaffected (P29).
+                // Use a separate generator, so that this draw does not shift the world's random numbers
+                // (P29).
                 let mut dice = Dice::new(self.seed ^ record ^ 0x5A7E);
                 let silent = !self.calm && dice.permille(60);
                 let silent_until = if silent { now + dice.millis(2_000, 900_000) } else { 0 };
-                pod.state = State::Standby(StandbyState { silent_until, stall, ..StandbyState::default() });
+                pod.state =
+                    PostgresState::Standby(StandbyState { silent_until, stall, ..StandbyState::default() });
                 let promised = member.promise.last_epoch;
                 if let Some(upstream) = self.catch_up_from(m).filter(|upstream| upstream.epoch == promised) {
                     self.attach(m, &upstream);
                 }
                 self.measure_end_of_log(m);
             }
-            State::Starting(None) => {
+            PostgresState::Starting(None) => {
                 // Without `standby.signal`, crash recovery goes along the control file's timeline, and the
                 // server is writable after it (P24).
                 let control = data.control;
@@ -145,7 +141,7 @@ impl World {
                 data.was_standby = false;
                 self.become_primary(m, record, timeline, Names::Placeholder);
             }
-            State::Starting(Some(names)) => {
+            PostgresState::Starting(Some(names)) => {
                 let timeline = data.wal.timeline().0;
                 // Recovery ends with a checkpoint.
                 data.control = timeline;
@@ -172,7 +168,7 @@ impl World {
         data.wal.flushed = data.wal.end();
         let end = data.wal.end();
         let (open, from_the_start) = (data.gate_open, names.clone());
-        // Standbys that streamed from it before its promotion stream on (P27).
+        // Standbys that streamed from this server before its promotion keep streaming (P27).
         let senders: std::collections::BTreeMap<_, _> = self
             .conns
             .iter()
@@ -180,7 +176,7 @@ impl World {
             .map(|(id, conn)| (conn.incarnation, Sender { conn: *id, flushed: None }))
             .collect();
         let prepared = senders.keys().copied().collect();
-        pod.state = State::Primary(Box::new(PrimaryState {
+        pod.state = PostgresState::Primary(Box::new(PrimaryState {
             timeline,
             first: end,
             names,
@@ -201,7 +197,7 @@ impl World {
         if open {
             self.judge_opened(m);
         }
-        self.pump(m);
+        self.send_wal(m);
         self.wake_agent(m);
     }
 
@@ -213,7 +209,7 @@ impl World {
         let (Some(standby), Some(pg)) = (member.standby(), member.pg_life()) else { return };
         let upstreams = standby.upstreams;
         let now = self.now;
-        if let Some(standby) = self.members.get_mut(m).and_then(|member| member.standby_mut()) {
+        if let Some(standby) = self.standby_mut(m) {
             standby.measured_at = now;
         }
         self.later(delay, Event::Measured { m, pg, upstreams });
@@ -222,7 +218,7 @@ impl World {
     pub(crate) fn finish_measuring(&mut self, m: usize, pg: u64, upstreams: u64) {
         let (now, rules) = (self.now, self.world_rules);
         let (again, hurried) = (self.dice.millis(20, 200), self.dice.permille(500));
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
+        let Some(member) = self.member_with_pg(m, pg) else {
             return;
         };
         let Some(data) = &mut member.data else { return };
@@ -231,13 +227,13 @@ impl World {
         let Some(data) = &mut member.data else { return };
         let consistent = data.wal.end() >= data.consistent_at;
         if rules.seal_stops_stream && member.standby().is_some_and(|standby| standby.conn.is_some()) {
-            // A walreceiver still runs and may write more. The driver searches again by itself.
+            // A walreceiver still runs and may write more. The driver repeats the search later.
             return;
         }
         let Some(data) = &mut member.data else { return };
         let (mut end, read) = (data.wal.position(), replayed >= data.wal.end());
         if !rules.measure_end {
-            // Without this rule, a sleeping startup process counts as the end of the log (P8).
+            // With `measure_end` off, the position where replay is stalled counts as the end of the log (P8).
             end = data.wal.position_of(replayed);
         } else if !read {
             // The driver ends sessions that hold up replay, and resumes a paused one.
@@ -280,12 +276,11 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Removes the signal file. Recovery has ended, but the end-of-recovery record is not written yet: after a
-    /// crash now, the server starts writable on the old timeline, unless somebody makes the signal file again
-    /// (P24).
+    /// Removes the signal file. The end-of-recovery record is not written yet, so after a crash at this point
+    /// the server starts writable on the old timeline, unless the signal file is created again (P24).
     pub(crate) fn remove_signal_file(&mut self, m: usize, pg: u64) {
         let delay = if self.dice.permille(100) { self.dice.millis(50, 800) } else { self.dice.millis(1, 40) };
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
+        let Some(member) = self.member_with_pg(m, pg) else {
             return;
         };
         if let Some(data) = &mut member.data {
@@ -311,7 +306,7 @@ impl World {
 
     pub(crate) fn finish_promotion(&mut self, m: usize, pg: u64) {
         let record = self.id();
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
+        let Some(member) = self.member_with_pg(m, pg) else {
             return;
         };
         let Some((timeline, names)) = member.standby().and_then(|standby| standby.promoting.clone()) else {
@@ -338,11 +333,11 @@ impl World {
         let timeline = chosen;
         let hidden = self.hidden_by_a_promotion(m);
         self.become_primary(m, record, timeline, names);
-        if let Some(primary) = self.members.get_mut(m).and_then(|member| member.primary_mut()) {
+        if let Some(primary) = self.primary_mut(m) {
             primary.waiting.extend(hidden);
         }
         let usual = self.dice.millis(10, 800);
-        let data = self.members.get(m).and_then(|member| member.data.as_ref());
+        let data = self.data(m);
         let delay = data.and_then(|data| data.late_checkpoint).unwrap_or(usual);
         self.later(delay, Event::Checkpointed { m, pg, timeline });
         self.on_promotion_step(m);
@@ -353,7 +348,7 @@ impl World {
         if self.world_rules.strip_restore {
             return;
         }
-        let Some(ours) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
+        let Some(ours) = self.data(m) else { return };
         let end = ours.wal.end();
         let more = self.members.iter().filter_map(|other| {
             let wal = &other.data.as_ref()?.wal;
@@ -363,14 +358,14 @@ impl World {
             (same && !further.is_empty()).then(|| further.to_vec())
         });
         let Some(more) = more.max_by_key(Vec::len) else { return };
-        if let Some(data) = self.members.get_mut(m).and_then(|member| member.data.as_mut()) {
+        if let Some(data) = self.data_mut(m) {
             data.wal.records.extend(more);
             data.wal.flushed = data.wal.end();
         }
     }
 
     pub(crate) fn finish_checkpoint(&mut self, m: usize, pg: u64, timeline: u32) {
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
+        let Some(member) = self.member_with_pg(m, pg) else {
             return;
         };
         if let Some(data) = &mut member.data {
@@ -380,157 +375,6 @@ impl World {
             member.promise.planted.clear();
         }
         self.wake_agent(m);
-    }
-
-    /// Sets new names. Some processes use them at once, all of them only later.
-    pub fn set_names(&mut self, m: usize, names: Names) {
-        let stalled = self.dice.permille(150);
-        let delay = if stalled { self.dice.millis(400, 4_000) } else { self.dice.millis(5, 300) };
-        let Some(primary) = self.members.get(m).and_then(|member| member.primary()) else { return };
-        // An act that is repeated after it succeeded changes nothing.
-        if *primary.next_names.as_ref().unwrap_or(&primary.names) == names {
-            return;
-        }
-        self.judge_named(m, &names);
-        let Some(member) = self.members.get_mut(m) else { return };
-        let Some(pg) = member.pg_life() else { return };
-        let Some(primary) = member.primary_mut() else { return };
-        primary.changes += 1;
-        let change = primary.changes;
-        primary.next_names = Some(names);
-        self.later(delay, Event::NamesInForce { m, pg, change });
-        self.release(m);
-    }
-
-    pub(crate) fn names_in_force(&mut self, m: usize, pg: u64, change: u64) {
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
-            return;
-        };
-        let Some(primary) = member.primary_mut() else { return };
-        if primary.changes == change
-            && let Some(names) = primary.next_names.take()
-        {
-            primary.names = names;
-        }
-        self.release(m);
-        self.wake_agent(m);
-    }
-
-    /// A client writes to a random primary whose gate is open, even if it is cut off.
-    pub(crate) fn client_write(&mut self) {
-        let next = self.dice.millis(5, 60);
-        self.later(next, Event::ClientWrite);
-        let open: Vec<usize> = (0..self.members.len())
-            .filter(|m| {
-                self.members.get(*m).is_some_and(|member| {
-                    member.pg_frozen <= self.now
-                        && member
-                            .primary()
-                            .is_some_and(|primary| primary.gate == Gate::Open && !primary.stopping)
-                })
-            })
-            .collect();
-        let Some(m) = open.get(self.dice.index(open.len())).copied() else { return };
-        let record = self.id();
-        let flush = self.dice.millis(0, 4);
-        let weak = self.dice.permille(self.weak_commits);
-        let cancel = self.dice.permille(20);
-        let patience = self.dice.millis(1, 2000);
-        let pg = self.members.get(m).and_then(crate::member::Member::pg_life);
-        let (Some(at), Some(pg)) = (self.commit_on(m, record, weak, flush), pg) else { return };
-        if cancel {
-            self.later(patience, Event::Cancel { m, pg, at });
-        }
-    }
-
-    pub(crate) fn primary_flushed(&mut self, m: usize, pg: u64, to: usize) {
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
-            return;
-        };
-        let Some(data) = &mut member.data else { return };
-        data.wal.flushed = data.wal.flushed.max(to.min(data.wal.end()));
-        if member.zombie {
-            self.merge_zombie_log(m);
-        }
-        self.pump(m);
-        self.release(m);
-    }
-
-    /// A client cancels its wait and gets a warning. The commit is neither acknowledged nor undone (P2).
-    pub(crate) fn cancel(&mut self, m: usize, pg: u64, at: usize) {
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
-            return;
-        };
-        if let Some(primary) = member.primary_mut()
-            && primary.waiting.remove(&at)
-        {
-            self.say(|| format!("a client cancels its wait for {at} on pg-{m}"));
-        }
-    }
-
-    /// A client reads from every primary whose gate is open, even a deposed one (S8).
-    pub(crate) fn client_read(&mut self) {
-        let next = self.dice.millis(50, 800);
-        self.later(next, Event::ClientRead);
-        for m in 0..self.members.len() {
-            let Some(member) = self.members.get(m).filter(|member| member.pg_frozen <= self.now) else {
-                continue;
-            };
-            if let Some(visible) = member.primary().filter(|p| p.gate == Gate::Open).map(|p| p.visible) {
-                self.judge_read(m, visible);
-            }
-        }
-    }
-
-    /// Acknowledges the commits that need not wait any longer.
-    pub fn release(&mut self, m: usize) {
-        let Some(member) = self.members.get(m) else { return };
-        let (Some(primary), Some(data)) = (member.primary(), &member.data) else { return };
-        if primary.waiting.is_empty() {
-            return;
-        }
-        let lets = |names: &Names, at: usize| match names {
-            Names::Alone => true,
-            Names::Quorum { members, acks } => {
-                let flushed = |incarnation: &&Incarnation| {
-                    primary.senders.get(incarnation).is_some_and(|sender| sender.flushed >= Some(at))
-                };
-                let acks = if self.misreading == Some(Misreading::OneIsEnough) { 1 } else { *acks };
-                let counted = if self.misreading == Some(Misreading::AnybodyCounts) {
-                    primary.senders.keys().filter(flushed).count()
-                } else {
-                    members.iter().filter(flushed).count()
-                };
-                counted >= acks as usize
-            }
-            Names::Unknown | Names::Placeholder => false,
-        };
-        let mut released = Vec::new();
-        for at in &primary.waiting {
-            if *at > data.wal.flushed {
-                break;
-            }
-            let by_old = lets(&primary.names, *at);
-            // While names change, some processes use the old ones and some the new ones.
-            let by_new = primary.next_names.as_ref().is_some_and(|names| lets(names, *at));
-            if by_old || by_new {
-                released.push((
-                    *at,
-                    if by_old {
-                        primary.names.clone()
-                    } else {
-                        primary.next_names.clone().unwrap_or(Names::Unknown)
-                    },
-                ));
-            }
-        }
-        for (at, names) in released {
-            if let Some(primary) = self.members.get_mut(m).and_then(|member| member.primary_mut()) {
-                primary.waiting.remove(&at);
-                primary.visible = primary.visible.max(at);
-            }
-            self.judge_acknowledged(m, at, &names);
-        }
     }
 
     /// Begins a fast stop: refuses new writes, writes a shutdown checkpoint, and sends it to the standbys.
@@ -548,7 +392,7 @@ impl World {
             primary.stopping = true;
         }
         if self.misreading != Some(Misreading::StopSendsNothing) {
-            self.pump(m);
+            self.send_wal(m);
         }
         self.later(20 * MS, Event::Stopping { m, pg, agent, since: now });
     }
@@ -580,7 +424,7 @@ impl World {
             }
         }
         self.say(|| format!("pg-{m} has stopped cleanly at {end}"));
-        if let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(agent)) {
+        if let Some(agent) = self.agent_mut(m, agent) {
             agent.busy = None;
         }
         self.wake_agent(m);

@@ -1,14 +1,14 @@
-//! How members learn of the record: by watches and reads. Each keeps the newest record beside its promise.
+//! Models how members learn of the record through watches and reads, and store it in their promise.
 //!
-//! A watch may lag, skip events, and deliver late. When a read shows that the record is gone, later watch
-//! events are not believed. A slow disk delays what a member keeps, and what it keeps decides what it knows of
-//! a lost record.
+//! A watch may lag or skip events. Once a read has shown that the record is gone, the agent ignores the
+//! content of watch events. A slow disk delays storing the record, which affects what a restarted agent knows
+//! of a lost record.
 
 use std::rc::Rc;
 
 use crate::api_server::Hidden;
 use crate::event::Event;
-use crate::member::{Known, Member};
+use crate::member::{KnownRecord, Member};
 use crate::world::World;
 
 impl World {
@@ -19,13 +19,13 @@ impl World {
         for m in 0..self.members.len() {
             let late = self.dice.permille(50 + self.api.lags);
             if late && self.api.lags > 0 && self.dice.permille(500) {
-                // A gap: only a later read or a later event shows it.
+                // Drop the event. Only a later read or event reveals the change.
                 continue;
             }
             let most = if self.api.lags > 0 { 20_000 } else { 4_000 };
             let delay = if late { self.dice.millis(500, most) } else { self.dice.millis(2, 60) };
             let Some(agent) = self.members.get(m).and_then(Member::agent_life) else { continue };
-            if self.net.api.get(m).copied().unwrap_or(false) {
+            if self.net.reaches_api(m) {
                 self.later(delay, Event::Watch { m, agent, record: record.clone(), version });
             }
         }
@@ -37,7 +37,7 @@ impl World {
         let clock = member.clock(now);
         let Some(agent) = member.agent_mut(life) else { return };
         if hidden || agent.hidden.is_some() {
-            // The watch only says that something changed. A fresh read shows what.
+            // Treat the event only as a hint that something changed, and read the record.
             agent.asked = 0;
             self.wake_agent(m);
             return;
@@ -45,7 +45,7 @@ impl World {
         match &mut agent.known {
             Some(known) if known.version < version => {
                 let confirmed_at = known.confirmed_at;
-                *known = Known { record: record.clone(), version, confirmed_at, changed_at: clock };
+                *known = KnownRecord { record: record.clone(), version, confirmed_at, changed_at: clock };
                 self.keep_record(m, record);
                 self.wake_agent(m);
             }
@@ -53,13 +53,13 @@ impl World {
         }
     }
 
-    /// Keeps the newest record that the member saw beside its promise (§2).
+    /// Stores the newest record that the member has seen in its promise (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
         // A slow disk delays the write. If the agent still runs by then, it writes its newest record.
         let stalls = !self.calm && self.dice.permille(60);
         let until = if stalls { self.dice.millis(500, 4_000) } else { 0 };
-        let agent = self.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
+        let agent = self.pod_mut(m).and_then(|pod| pod.agent.as_mut());
         if let Some(agent) = agent {
             if agent.keeping {
                 return;
@@ -71,20 +71,18 @@ impl World {
                 return;
             }
         }
-        let Some(member) = self.members.get_mut(m).filter(|member| member.full_until <= now) else { return };
-        let (id, boot) = (member.id(), member.pod.as_ref().map(|pod| pod.boot));
-        if let Some(boot) = boot {
-            member.promise.keep(record, &id, boot);
+        if let Some(member) = self.members.get_mut(m).filter(|member| member.full_until <= now) {
+            member.keep_record(record);
         }
     }
 
-    /// A slow disk can write now.
+    /// Finishes the write that a slow disk delayed.
     pub(crate) fn finish_keeping(&mut self, m: usize, life: u64) {
-        let Some(agent) = self.members.get_mut(m).and_then(|member| member.agent_mut(life)) else { return };
+        let Some(agent) = self.agent_mut(m, life) else { return };
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // When a read found the record missing, the agent dropped every record that no turn had seen.
+            // When a read found the record missing, the agent dropped any record that no decision had seen.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {
@@ -104,7 +102,8 @@ impl World {
                 known.confirmed_at = known.confirmed_at.max(confirmed_at);
             }
             known => {
-                *known = Some(Known { record: record.clone(), version, confirmed_at, changed_at: clock });
+                *known =
+                    Some(KnownRecord { record: record.clone(), version, confirmed_at, changed_at: clock });
                 self.keep_record(m, record);
                 self.wake_agent(m);
             }

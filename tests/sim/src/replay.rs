@@ -1,10 +1,11 @@
-//! Feeds the decision log of an agent to the same `decide`: the same views must give the same decisions.
+//! Replays an agent's decision log, and checks that `decide` makes the same decisions from the same views.
 
 use anyhow::Context;
 use ha::Rules;
 use ha::decision_log::{Line, ReadLine, Replay};
 use serde_json::Value;
 
+use crate::member::Member;
 use crate::mutation::WorldRules;
 use crate::world::World;
 
@@ -47,6 +48,6 @@ pub fn sample(seed: u64) -> String {
     while world.now < 12 * crate::dice::SECOND && world.step() {}
     world.kill_pod(0, true);
     while world.now < 25 * crate::dice::SECOND && world.step() {}
-    let agent = world.members.get(1).and_then(|member| member.pod.as_ref()?.agent.as_ref());
+    let agent = world.members.get(1).and_then(Member::agent);
     agent.and_then(|agent| agent.log.clone()).unwrap_or_default()
 }

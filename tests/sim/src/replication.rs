@@ -4,25 +4,22 @@ use ha::Incarnation;
 
 use crate::dice::{MS, SECOND};
 use crate::event::Event;
-use crate::member::{Sender, State};
+use crate::member::{Member, Sender};
 use crate::misreading::Misreading;
-use crate::wal::Rec;
+use crate::wal::WalRecord;
 use crate::world::World;
 
 /// A stream between one life of a standby and one of its upstream.
 #[derive(Debug, Clone)]
 pub struct Conn {
-    /// The standby's index.
+    /// The standby's index in `World::members`.
     pub standby: usize,
-    /// Its Postgres' life.
     pub standby_pg: u64,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The primary's index.
+    /// The upstream's index in `World::members`.
     pub primary: usize,
-    /// Its Postgres' life.
     pub primary_pg: u64,
-    /// Sent so far.
+    /// The position up to which WAL was sent.
     pub sent: usize,
     /// When both ends could last reach each other.
     pub ok_at: u64,
@@ -50,20 +47,19 @@ impl World {
         if paused {
             return;
         }
-        // The address leads to that pod, even if its name belongs to another one now.
-        let life =
-            |other: &super::member::Member| other.pod.as_ref().map(|pod| pod.boot) == Some(upstream.boot);
+        // The address leads to the pod of that boot, even if a new pod has taken over the member's name.
+        let life = |other: &Member| other.boot() == Some(upstream.boot);
         let p = self.members.iter().position(life);
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };
         let (Some(standby), Some(other)) = (self.members.get(m), self.members.get(p)) else { return };
-        let right_life = other.pod.as_ref().is_some_and(|pod| pod.boot == upstream.boot);
         let (Some(ours), Some(theirs)) = (&standby.data, &other.data) else { return };
-        // Standbys have slots for each other, and hand on what they have received (P27).
+        // A standby that is being promoted already has slots for its peers, and forwards the WAL that it has
+        // (P27).
         let admits = other.primary().map_or_else(
             || other.standby().is_some_and(|standby| standby.promoting.is_some()),
             |primary| primary.prepared.contains(&incarnation),
         );
-        if !right_life || other.pg_frozen > self.now || !admits {
+        if other.pg_frozen > self.now || !admits {
             return;
         }
         let stray = ours.planted.iter().any(|id| *id > ours.wal.timeline().0 && !theirs.planted.contains(id));
@@ -93,12 +89,12 @@ impl World {
                 to_primary: now,
             },
         );
-        if let Some(standby) = self.members.get_mut(m).and_then(|member| member.standby_mut()) {
+        if let Some(standby) = self.standby_mut(m) {
             standby.conn = Some(conn);
             standby.received = Some(sent);
             standby.end = None;
         }
-        if let Some(primary) = self.members.get_mut(p).and_then(|member| member.primary_mut()) {
+        if let Some(primary) = self.primary_mut(p) {
             let old = primary.senders.insert(incarnation, Sender { conn, flushed: None }).map(|old| old.conn);
             if let Some(old) = old {
                 self.conns.remove(&old);
@@ -107,7 +103,7 @@ impl World {
         self.say(|| format!("pg-{m} streams from pg-{p} at {sent}"));
         self.judge_followed(m, &upstream, epoch);
         self.reply(conn, m, sent);
-        self.pump(p);
+        self.send_wal(p);
         self.later(500 * MS, Event::Keepalive { conn });
         self.wake_agent(m);
         self.wake_agent(p);
@@ -119,9 +115,9 @@ impl World {
         self.dice.between(MS / 5, most * MS)
     }
 
-    /// Sends what is flushed and not sent yet.
-    pub fn pump(&mut self, p: usize) {
-        let Some(pg) = self.members.get(p).and_then(super::member::Member::pg_life) else { return };
+    /// Sends all flushed WAL that has not been sent yet to the standbys of member `p`.
+    pub fn send_wal(&mut self, p: usize) {
+        let Some(pg) = self.members.get(p).and_then(Member::pg_life) else { return };
         let ids: Vec<u64> = self
             .conns
             .iter()
@@ -145,7 +141,7 @@ impl World {
             let (incarnation, to) = (conn.incarnation, conn.sent);
             self.queue.push(at, Event::Wal { conn: id, start, records });
             if self.misreading == Some(Misreading::SentIsFlushed)
-                && let Some(primary) = self.members.get_mut(p).and_then(|member| member.primary_mut())
+                && let Some(primary) = self.primary_mut(p)
                 && let Some(sender) = primary.senders.get_mut(&incarnation)
             {
                 sender.flushed = sender.flushed.max(Some(to));
@@ -153,7 +149,7 @@ impl World {
         }
     }
 
-    pub(crate) fn wal_arrives(&mut self, id: u64, start: usize, records: Vec<Rec>) {
+    pub(crate) fn wal_arrives(&mut self, id: u64, start: usize, records: Vec<WalRecord>) {
         let Some(conn) = self.conns.get(&id).cloned() else { return };
         if !self.net.passes(conn.primary, conn.standby) {
             // TCP sends it again.
@@ -215,7 +211,7 @@ impl World {
     pub(crate) fn standby_flushed(&mut self, m: usize, pg: u64, conn: u64, to: usize) {
         let now = self.now;
         let (conflict, until) = (self.dice.permille(4), self.dice.millis(100, 6000));
-        let Some(member) = self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg)) else {
+        let Some(member) = self.member_with_pg(m, pg) else {
             return;
         };
         let Some(data) = &mut member.data else { return };
@@ -246,16 +242,14 @@ impl World {
             self.later(100 * MS, Event::Reply { conn: id, flushed });
             return;
         }
-        let Some(member) =
-            self.members.get_mut(conn.primary).filter(|member| member.pg_life() == Some(conn.primary_pg))
-        else {
+        let Some(member) = self.member_with_pg(conn.primary, conn.primary_pg) else {
             return;
         };
         let Some(primary) = member.primary_mut() else { return };
         if let Some(sender) = primary.senders.get_mut(&conn.incarnation).filter(|sender| sender.conn == id) {
             sender.flushed = sender.flushed.max(Some(flushed));
         }
-        self.release(conn.primary);
+        self.acknowledge_commits(conn.primary);
     }
 
     pub(crate) fn keepalive(&mut self, id: u64) {
@@ -278,24 +272,23 @@ impl World {
         self.later(500 * MS, Event::Keepalive { conn: id });
     }
 
-    /// Both ends learn that a stream has ended.
+    /// Closes a stream so that both ends notice.
     pub fn close(&mut self, id: u64) {
         let Some(conn) = self.conns.remove(&id) else { return };
-        if let Some(primary) = self.members.get_mut(conn.primary).and_then(|member| member.primary_mut())
+        if let Some(primary) = self.primary_mut(conn.primary)
             && primary.senders.get(&conn.incarnation).is_some_and(|sender| sender.conn == id)
         {
             primary.senders.remove(&conn.incarnation);
         }
         let mut again = false;
         // A walreceiver that ends flushes what it has written.
-        if let Some(member) =
-            self.members.get_mut(conn.standby).filter(|member| member.pg_life() == Some(conn.standby_pg))
+        if let Some(member) = self.member_with_pg(conn.standby, conn.standby_pg)
             && member.standby().is_some_and(|standby| standby.conn == Some(id))
             && let Some(data) = &mut member.data
         {
             data.wal.flushed = data.wal.end();
         }
-        if let Some(standby) = self.members.get_mut(conn.standby).and_then(|member| member.standby_mut())
+        if let Some(standby) = self.standby_mut(conn.standby)
             && standby.conn == Some(id)
         {
             standby.conn = None;
@@ -308,7 +301,8 @@ impl World {
         self.wake_agent(conn.standby);
     }
 
-    /// Closes all streams of a PostgreSQL that ended. Without a pod, the other end is not told.
+    /// Closes the streams of a PostgreSQL that has ended. Sometimes the other end notices only at its
+    /// timeout.
     pub fn close_all(&mut self, m: usize) {
         let ids: Vec<u64> = self
             .conns
@@ -319,22 +313,11 @@ impl World {
         for id in ids {
             let silent = self.dice.permille(300);
             let standby_side = self.conns.get(&id).is_some_and(|conn| conn.standby == m);
-            if standby_side {
-                // A primary keeps the walsender of a vanished standby until its timeout.
-                if silent {
-                    if let Some(State::Standby(standby)) = self
-                        .members
-                        .get_mut(m)
-                        .and_then(|member| member.pod.as_mut())
-                        .map(|pod| &mut pod.state)
-                    {
-                        standby.conn = None;
-                    }
-                } else {
-                    self.close(id);
-                }
-            } else if !silent {
+            if !silent {
                 self.close(id);
+            } else if standby_side && let Some(standby) = self.standby_mut(m) {
+                // The primary keeps the walsender of the vanished standby until its timeout.
+                standby.conn = None;
             }
         }
     }

@@ -1,20 +1,20 @@
-//! Runs one seed and judges it.
+//! Runs one seed through faults and recovery, and checks the liveness invariants (L1 to L3).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
-use ha::{DurabilityMode, Gate, Rules};
+use ha::{DurabilityMode, Rules};
 
 use crate::dice::SECOND;
 use crate::event::Event;
 use crate::faults;
 use crate::invariants::asynchronous::max_lag;
+use crate::member::Member;
 use crate::mutation::WorldRules;
 use crate::world::World;
 
-/// How long faults go on.
-const FAULTS: u64 = 60 * SECOND;
+const FAULT_PHASE: u64 = 60 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
 /// How long the recovered cluster may still need for its last change, such as adding a member to the
@@ -23,50 +23,44 @@ const SETTLING: u64 = 5 * SECOND;
 /// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// How often a fault in focus comes; all others together come about 500 times.
+/// The weight of a fault in focus. The other weights add up to about 500.
 const FOCUSED: u64 = 200;
 
 /// The result of a seed.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct SeedOutcome {
     /// The first violated invariant.
     pub violation: Option<String>,
     /// Simulated nanoseconds.
     pub simulated: u64,
-    /// Events handled.
     pub events: u64,
-    /// Acknowledged commits.
     pub acknowledged: u64,
-    /// Won elections.
     pub elections: u64,
-    /// Epochs in all.
     pub epochs: u64,
-    /// The cluster waits for a human, so L1 is not judged: every copy but the leader's is half-rewound, the
-    /// newest copy was lost with a leader whose life nobody can prove to have ended, or every copy lacks more
-    /// than an asynchronous failover may lose (§1, §2, §4 step 10).
+    /// The cluster needs a human, so L1 is not checked. Either every copy but the leader's is half-rewound,
+    /// or the newest copy was lost with a leader that may still be running, or every copy lacks more than an
+    /// asynchronous failover may lose (§1, §2, §4 step 10).
     pub waits_for_human: bool,
-    /// Terms that a human forced.
+    /// The number of forced promotions.
     pub forced: u64,
-    /// Records that somebody relied on and a human gave up.
+    /// The number of WAL records that clients relied on and that forced promotions lost.
     pub given_up: u64,
     /// Writes of the record in the last ten seconds, after the cluster has recovered.
     pub late_writes: u64,
     /// Nanoseconds in gaps of more than a second without an acknowledgement.
     pub gaps: u64,
-    /// The faults, when they were asked for.
+    /// Descriptions of the injected faults. Collected only for a trace or when faults are skipped.
     pub faults: Vec<String>,
-    /// How many faults there were.
     pub fault_count: u64,
 }
 
-/// What kind of world a seed makes.
+/// The options of a simulated world, apart from its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
-    /// There are faults.
     pub faults: bool,
-    /// The cluster is in asynchronous mode.
     pub asynchronous: bool,
-    /// Faults that are made much more frequent. Even seeds have only these faults, with longer pauses between them.
+    /// Faults that are made much more frequent. Even seeds have only these faults, with longer pauses between
+    /// them.
     pub focus: &'static [&'static str],
 }
 
@@ -76,11 +70,11 @@ impl Default for Kind {
     }
 }
 
-pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> Outcome {
+pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> SeedOutcome {
     run_without(seed, rules, world_rules, kind, &BTreeSet::new(), trace)
 }
 
-/// Runs one seed without some of its faults, and lists the others.
+/// Runs one seed without the faults whose numbers are in `skip`.
 pub fn run_without(
     seed: u64,
     rules: Rules,
@@ -88,21 +82,21 @@ pub fn run_without(
     kind: Kind,
     skip: &BTreeSet<u64>,
     trace: bool,
-) -> Outcome {
+) -> SeedOutcome {
     let mut world = prepared(seed, rules, world_rules, kind, trace);
     world.skip.clone_from(skip);
     if trace || !skip.is_empty() {
         world.notes = Some(RefCell::default());
     }
-    live(&mut world)
+    run_to_end(&mut world)
 }
 
-/// A hash of everything that happens in the world of this seed: decisions, actions, records, and every event
-/// with its time. One build always gives the same, in whatever process, thread and environment.
+/// A hash of everything that happens with this seed: decisions, actions, records, and every event with its
+/// time. One build always gives the same hash, in any process, thread and environment.
 pub fn digest(seed: u64, kind: Kind) -> u64 {
     let mut world = prepared(seed, Rules::default(), WorldRules::default(), kind, false);
     world.digest = Some(RefCell::default());
-    let outcome = live(&mut world);
+    let outcome = run_to_end(&mut world);
     let mut digest = world.digest.take().map(RefCell::into_inner).unwrap_or_default();
     (outcome.events, outcome.acknowledged, outcome.epochs, outcome.violation).hash(&mut digest);
     digest.finish()
@@ -112,7 +106,7 @@ pub fn digest(seed: u64, kind: Kind) -> u64 {
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
-    // In every second world there are no other faults, and these come seldom, so that nothing disturbs them.
+    // With a focus, even seeds get only those faults, at longer intervals, so that each can run its course.
     world.sparse = !kind.focus.is_empty() && seed.is_multiple_of(2);
     for (weight, (name, ..)) in world.weights.iter_mut().zip(faults::FAULTS) {
         if kind.focus.contains(&name) {
@@ -131,21 +125,21 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, tr
         }
     }
     world.start_operator();
-    world.queue.push(FAULTS, Event::Calm);
+    world.queue.push(FAULT_PHASE, Event::Calm);
     world
 }
 
-fn live(world: &mut World) -> Outcome {
-    go_on(world, FAULTS + RECOVERY);
-    let waits_for_human = last_copy(world) || world.lost_leader || world.lost_too_much();
+fn run_to_end(world: &mut World) -> SeedOutcome {
+    run_until(world, FAULT_PHASE + RECOVERY);
+    let waits_for_human = leader_has_last_copy(world) || world.lost_leader || world.lost_too_much();
     if world.violation.is_none() && !waits_for_human {
-        whole(world);
-        if let Some(wrong) = world.wrong_by_clients() {
+        check_recovered(world);
+        if let Some(wrong) = world.client_violation() {
             world.report_violation(wrong);
         }
     }
     let late_writes = if waits_for_human { 0 } else { late_writes(world) };
-    Outcome {
+    SeedOutcome {
         violation: world.violation.take(),
         simulated: world.now,
         events: world.events,
@@ -162,17 +156,17 @@ fn live(world: &mut World) -> Outcome {
     }
 }
 
-fn go_on(world: &mut World, until: u64) {
+fn run_until(world: &mut World, until: u64) {
     while world.violation.is_none() && world.now < until && world.step() {}
 }
 
-/// Checks that a recovered cluster writes nothing after it has settled, except for lease renewals in asynchronous mode
-/// (L2). Returns how often the record was written.
+/// Checks that a recovered cluster writes nothing after it has settled, except for lease renewals in
+/// asynchronous mode (L2). Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
-    go_on(world, FAULTS + RECOVERY + SETTLING);
-    let (record, by_operators, epoch) = (world.api.version, written(world), world.api.record.epoch);
-    go_on(world, FAULTS + RECOVERY + SETTLING + QUIET);
-    let (late, by_operators) = (world.api.version - record, written(world) - by_operators);
+    run_until(world, FAULT_PHASE + RECOVERY + SETTLING);
+    let (record, by_operators, epoch) = (world.api.version, operator_writes(world), world.api.record.epoch);
+    run_until(world, FAULT_PHASE + RECOVERY + SETTLING + QUIET);
+    let (late, by_operators) = (world.api.version - record, operator_writes(world) - by_operators);
     let judged = if world.settings.mode == DurabilityMode::Quorum { late } else { 0 };
     if world.violation.is_none() && judged + by_operators > 0 {
         world.report_violation(format!(
@@ -186,13 +180,13 @@ fn late_writes(world: &mut World) -> u64 {
     late
 }
 
-/// How often the operator has written.
-fn written(world: &World) -> u64 {
+/// The number of the operator's writes so far.
+fn operator_writes(world: &World) -> u64 {
     world.operators.as_ref().map_or(0, |operators| operators.writes)
 }
 
 /// Whether the recorded leader has the only copy that is not half-rewound.
-fn last_copy(world: &World) -> bool {
+fn leader_has_last_copy(world: &World) -> bool {
     let leader = world.leader();
     let mut others = world
         .members
@@ -203,18 +197,14 @@ fn last_copy(world: &World) -> bool {
     leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
 }
 
-/// Judges the recovered cluster: one primary with an open gate acknowledges commits, everybody follows it, and
-/// the record is settled (L1).
-fn whole(world: &mut World) {
+/// Checks the recovered cluster: one primary with an open gate acknowledges commits, all members follow it,
+/// and the record is settled (L1).
+fn check_recovered(world: &mut World) {
     let Some(leader) = world.leader() else {
         world.report_violation("L1: nobody is recorded as leader".to_owned());
         return;
     };
-    let open = world
-        .members
-        .get(leader)
-        .and_then(|member| member.primary())
-        .is_some_and(|primary| primary.gate == Gate::Open);
+    let open = world.members.get(leader).is_some_and(Member::has_open_gate);
     if !open {
         world.report_violation(format!("L1: the recorded leader pg-{leader} does not serve"));
         return;
@@ -223,7 +213,7 @@ fn whole(world: &mut World) {
         world.report_violation("L1: nothing is acknowledged any more".to_owned());
         return;
     }
-    let boot = world.members.get(leader).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot);
+    let boot = world.boot(leader);
     if world.api.route.map(|(_, boot)| boot) != boot {
         world.report_violation(format!("L1: the write route does not point at pg-{leader}"));
         return;

@@ -1,9 +1,10 @@
-//! Scripted scenarios, each a regression test for a known trap: commands in, a transcript out.
+//! Runs scripted scenarios, each a regression test for a known failure: commands in, a transcript out.
 //!
-//! A file has comments (`#`), commands (`>`), and between them what the commands did. The runner writes the
-//! whole file again from its comments and commands. Its world has no random faults. It ends with the first
-//! violated invariant, unless `past I13` lets it go on, to show what is lost by that. `until`, `expect` and
-//! `always` wait for a condition, check it, or check it throughout a time (`scenario/claims.rs`).
+//! A scenario file has comments (`#`), commands (`>`), and after each command its output. The runner
+//! regenerates the whole file from its comments and commands. The world has no random faults. It stops at the
+//! first violated invariant, unless a command such as `past I13` lets it continue to show the resulting loss.
+//! `until` waits for a condition, `expect` checks it, and `always` checks it throughout a period
+//! (`scenario/claims.rs`).
 
 mod claims;
 
@@ -11,27 +12,26 @@ use std::cell::RefCell;
 use std::fmt::Write;
 
 use anyhow::Context;
-use ha::{DurabilityMode, Gate, Handover, Record, Rules, WhenShort};
+use ha::{DurabilityMode, Gate, Record, Rules, WhenShort};
 
 use crate::api_server::Hidden;
 use crate::dice::{MS, SECOND, seconds};
 use crate::event::Event;
-use crate::member::State;
+use crate::member::PostgresState;
 use crate::mutation::{Mutation, WorldRules};
 use crate::world::World;
 
-/// A running scenario.
-struct Script {
+struct ScenarioRunner {
     world: Option<World>,
     rules: Rules,
     world_rules: WorldRules,
     seed: u64,
 }
 
-/// Runs a scenario and returns the whole file as it should be.
+/// Runs a scenario and returns the expected content of its file.
 pub fn transcript(text: &str) -> anyhow::Result<String> {
     let (rules, world_rules) = (Rules::default(), WorldRules::default());
-    let mut script = Script { world: None, rules, world_rules, seed: 1 };
+    let mut script = ScenarioRunner { world: None, rules, world_rules, seed: 1 };
     let mut out = String::new();
     for line in text.lines() {
         if line.starts_with('#') || (line.is_empty() && out.starts_with('#') && script.world.is_none()) {
@@ -45,7 +45,7 @@ pub fn transcript(text: &str) -> anyhow::Result<String> {
     Ok(out)
 }
 
-impl Script {
+impl ScenarioRunner {
     fn world(&mut self) -> anyhow::Result<&mut World> {
         self.world.as_mut().context("begin with `members N`")
     }
@@ -98,18 +98,18 @@ impl Script {
             }
             _ => act(self.world()?, &words)?,
         }
-        Ok(self.world.as_mut().map(said).unwrap_or_default())
+        Ok(self.world.as_mut().map(take_transcript).unwrap_or_default())
     }
 
     fn run(&mut self, done: impl Fn(&World) -> bool, bound: u64) -> anyhow::Result<String> {
         let world = self.world()?;
         while world.violation.is_none() && world.now < bound && !done(world) && world.step() {}
-        Ok(said(world))
+        Ok(take_transcript(world))
     }
 }
 
 /// The transcript since the last command.
-fn said(world: &mut World) -> String {
+fn take_transcript(world: &mut World) -> String {
     let notes = world.notes.replace(RefCell::default()).map(RefCell::into_inner).unwrap_or_default();
     let mut said = String::new();
     for note in notes {
@@ -138,7 +138,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         ["kill", "agent", name, "for", time] => {
             let m = member(world, name)?;
             let delay = duration(time)?;
-            if let Some(pod) = world.members.get_mut(m).and_then(|member| member.pod.as_mut()) {
+            if let Some(pod) = world.pod_mut(m) {
                 pod.agent = None;
                 let pod = pod.boot.0;
                 world.later(delay, Event::AgentStart { m, pod });
@@ -168,26 +168,17 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         }
         ["remove-wal", name] => world.remove_wal(member(world, name)?),
         ["unanswered", name, "for", time] => world.stop_answering(member(world, name)?, duration(time)?),
-        ["cut", name] => {
-            let m = member(world, name)?;
-            world.net.isolate(m, false);
-        }
+        ["cut", name] => world.net.isolate(member(world, name)?, false),
         ["cut", name, "from", other] => {
-            let (from, to) = (member(world, name)?, member(world, other)?);
-            for (from, to) in [(from, to), (to, from)] {
-                if let Some(link) = world.net.link_mut(from, to) {
-                    link.up = false;
-                }
-            }
+            let (one, other) = (member(world, name)?, member(world, other)?);
+            world.net.cut_both(one, other);
         }
         ["cut", name, "to", other] => {
             let (from, to) = (member(world, name)?, member(world, other)?);
-            if let Some(link) = world.net.link_mut(from, to) {
-                link.up = false;
-            }
+            world.net.cut(from, to);
         }
         ["slow", name, "to", other, time] => {
-            // Messages are delayed by up to `time`; the delay loses none.
+            // Delays messages by up to `time`, without losing any.
             let (from, to, most) = (member(world, name)?, member(world, other)?, duration(time)?);
             if let Some(link) = world.net.link_mut(from, to) {
                 link.delay = most / MS;
@@ -196,20 +187,18 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         ["keeps-late", name] => {
             // From now on, this agent writes none of the records that it sees to disk.
             let m = member(world, name)?;
-            let agent = world.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
+            let agent = world.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             agent.context("no agent")?.keeping = true;
         }
         ["late-checkpoint", name, time] => {
             // The checkpoint after this member's promotion takes `time` (P22).
             let (m, delay) = (member(world, name)?, duration(time)?);
-            let data = world.members.get_mut(m).and_then(|member| member.data.as_mut());
+            let data = world.data_mut(m);
             data.context("no data directory")?.late_checkpoint = Some(delay);
         }
         ["cut", name, "api"] => {
             let m = member(world, name)?;
-            if let Some(up) = world.net.api.get_mut(m) {
-                *up = false;
-            }
+            world.net.set_api(m, false);
         }
         ["heal", name, "links"] => {
             let m = member(world, name)?;
@@ -217,9 +206,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         }
         ["heal", name, "api"] => {
             let m = member(world, name)?;
-            if let Some(up) = world.net.api.get_mut(m) {
-                *up = true;
-            }
+            world.net.set_api(m, true);
         }
         ["heal"] => {
             world.net.mend();
@@ -260,16 +247,14 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         }
         ["promote", name, "after", "epoch", epoch] => {
             let m = member(world, name)?;
-            world.wish_forced(m, ha::Epoch(epoch.parse()?));
+            world.request_forced_promotion(m, ha::Epoch(epoch.parse()?));
         }
         ["record", "mended"] => world.mend_record(),
         ["switchover", name] => {
             let to = member(world, name).map(|m| world.members.get(m).map(|member| member.name.clone()))?;
-            world.api.record.handover = Some(Handover { to });
-            world.api.record.generation += 1;
-            world.api.version += 1;
+            world.api.request_switchover(to);
         }
-        ["wish", what @ ..] => wish(world, what)?,
+        ["wish", what @ ..] => change_settings(world, what)?,
         ["disk", "full", name, "for", time] => {
             let (m, until) = (member(world, name)?, world.now + duration(time)?);
             if let Some(member) = world.members.get_mut(m) {
@@ -294,7 +279,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
         ["stall", "replay", name, "for", time] => {
             let (m, until) = (member(world, name)?, world.now + duration(time)?);
             let at = world.members.get(m).map_or(0, |member| member.replayed(world.now));
-            if let Some(standby) = world.members.get_mut(m).and_then(|member| member.standby_mut()) {
+            if let Some(standby) = world.standby_mut(m) {
                 standby.stall = Some((until, at));
             }
         }
@@ -314,20 +299,14 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
                 member.promise.catching_up = Some(data.wal.timeline());
             }
         }
-        ["terminate", name] => {
-            let m = member(world, name)?;
-            world.terminate(m);
-        }
-        ["lose", "volume", name] => {
-            let m = member(world, name)?;
-            world.replace_volume(m);
-        }
+        ["terminate", name] => world.terminate(member(world, name)?),
+        ["lose", "volume", name] => world.replace_volume(member(world, name)?),
         _ => anyhow::bail!("no such command"),
     }
     Ok(())
 }
 
-fn wish(world: &mut World, what: &[&str]) -> anyhow::Result<()> {
+fn change_settings(world: &mut World, what: &[&str]) -> anyhow::Result<()> {
     match what {
         ["acks", acks] => world.settings.acks = acks.parse()?,
         ["paused"] => world.settings.paused = true,
@@ -380,14 +359,14 @@ fn show(world: &World) -> String {
             continue;
         };
         let state = match &pod.state {
-            State::Down => "down".to_owned(),
-            State::Starting(_) => "starting".to_owned(),
-            State::Standby(standby) => match (&standby.upstream, standby.conn) {
+            PostgresState::Down => "down".to_owned(),
+            PostgresState::Starting(_) => "starting".to_owned(),
+            PostgresState::Standby(standby) => match (&standby.upstream, standby.conn) {
                 (Some(upstream), Some(_)) => format!("streams from {}", upstream.member.name),
                 (Some(upstream), None) => format!("looks for {}", upstream.member.name),
                 _ => "standby without an upstream".to_owned(),
             },
-            State::Primary(primary) => format!(
+            PostgresState::Primary(primary) => format!(
                 "primary on timeline {}, gate {}, {} commits wait",
                 primary.timeline,
                 if primary.gate == Gate::Open { "open" } else { "closed" },

@@ -1,7 +1,6 @@
-//! Single steps of the modelled PostgreSQL, shared by the simulator's worlds and by `servers.rs`.
+//! Single steps of the PostgreSQL model, shared by the simulator and by `servers.rs`.
 //!
-//! The differential tests compare each step with real servers (`tests/differential`), and the simulator builds
-//! on them. They know neither agents nor records.
+//! The differential tests compare each step with real servers (`tests/differential`).
 
 use ha::Upstream;
 
@@ -12,8 +11,9 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// A client commits on this primary: writes the record and begins its flush. Unless the commit is weak, it waits
-    /// for the members in the names. Returns the end of the record, or `None` if it could not be written.
+    /// A client commits on this primary, which writes the WAL record and begins to flush it. The commit then
+    /// waits for the synchronous standbys unless it is `weak` (`synchronous_commit = local`). Returns the end
+    /// of the record, or `None` if it could not be written.
     pub(crate) fn commit_on(&mut self, m: usize, record: u64, weak: bool, flush: u64) -> Option<usize> {
         let now = self.now;
         let weak = weak && self.misreading != Some(Misreading::WeakCommitsWait);
@@ -35,12 +35,12 @@ impl World {
         Some(to)
     }
 
-    /// The leader that a rewound directory needs to become consistent: the one that the record names, if it is
-    /// on the timeline that the directory was rewound to.
+    /// The leader that a rewound directory needs to become consistent: the one that the record names, if it
+    /// is on the timeline that the directory was rewound to.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;
-        let record = &member.pod.as_ref()?.agent.as_ref()?.known.as_ref()?.record;
+        let record = member.known_record()?;
         let leader = record.leader.as_ref().filter(|_| record.timeline == timeline)?;
         let allowed =
             member.promise.sealed_below <= record.epoch && member.promise.last_epoch <= record.epoch;
@@ -73,8 +73,8 @@ impl World {
         self.later(5 * MS, Event::Connect { m, pg });
     }
 
-    /// Empties `primary_conninfo` and reloads the running standby. Its walreceiver usually ends at once. If replay is
-    /// blocked, the walreceiver lingers and keeps acknowledging (P13).
+    /// Empties `primary_conninfo` and reloads the running standby. Its walreceiver usually ends at once. If
+    /// replay is blocked, the walreceiver lingers and keeps acknowledging (P13).
     pub(crate) fn detach(&mut self, m: usize) {
         let lingers = !self.calm && self.dice.permille(150);
         let ends = if lingers { self.dice.millis(5, 800) } else { 0 };
@@ -95,8 +95,8 @@ impl World {
     }
 }
 
-/// How far the last common checkpoint is before the position where two logs part.
-const CHECKPOINT: usize = 5;
+/// How many records the last common checkpoint lies before the fork of two logs.
+const CHECKPOINT_DISTANCE: usize = 5;
 
 impl Data {
     /// `pg_rewind` of this stopped directory to a running primary's. It does nothing while both control files
@@ -108,13 +108,13 @@ impl Data {
         let common = self.wal.common(&source.wal);
         self.backup_label = self.wal.at(common).map(|rec| rec.timeline);
         // The next start replays from the last common checkpoint, with the WAL files of the source.
-        self.unstartable = source.begins > 0 && common < source.begins + CHECKPOINT;
+        self.unstartable = source.begins > 0 && common < source.begins + CHECKPOINT_DISTANCE;
         self.begins = source.begins;
         self.wal.records.truncate(common);
         let further = source.wal.flushed - common.min(source.wal.flushed);
         self.wal.records.extend(source.wal.records.iter().skip(common).take(further));
         self.wal.flushed = self.wal.end();
-        // The source's insert position. What it has not flushed yet can only come by the stream.
+        // The directory needs WAL up to the source's insert position, and must stream the unflushed part.
         self.consistent_at = source.wal.end();
         self.control = source.control;
         // `pg_rewind` copies the whole directory of WAL files.

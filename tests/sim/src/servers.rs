@@ -1,8 +1,8 @@
-//! A few modelled servers without agents, record or random faults, for the differential tests.
+//! A few modeled servers without agents, record or random faults, for the differential tests.
 //!
-//! It runs the simulator's own model of PostgreSQL, one operation at a time, and shows what can be seen when
-//! everything has settled. It models nothing by itself, so that `tests/differential` compares with real servers
-//! exactly what the simulator uses.
+//! This module runs the simulator's model of PostgreSQL one operation at a time, and reports the observable
+//! state once everything has settled. It adds no behavior of its own, so that `tests/differential` compares
+//! real servers with exactly the model that the simulator uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,49 +10,46 @@ use ha::{Epoch, Incarnation, Names, Rules, Timeline, Upstream};
 
 use crate::dice::SECOND;
 use crate::event::{Event, Queue};
-use crate::member::{Data, Member, Pod, StandbyState, State};
+use crate::member::{Data, Member, Pod, PostgresState, StandbyState};
 use crate::misreading::Misreading;
 use crate::mutation::WorldRules;
 use crate::world::World;
 
 /// How long the model runs after each operation, which is longer than all its delays and timeouts.
-const SETTLES: u64 = 20 * SECOND;
+const SETTLE_TIME: u64 = 20 * SECOND;
 /// How long a frozen server stays frozen, which is longer than any sequence of operations.
-const FROZEN: u64 = 2_000 * SECOND;
+const FREEZE_TIME: u64 = 2_000 * SECOND;
 
 /// What a server is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doing {
-    /// Nothing: it does not run.
     Down,
-    /// It runs and answers nobody, since it is not consistent yet.
+    /// The server is running but accepts no connections, because it is not consistent yet.
     Recovering,
-    /// It answers, in recovery.
     Standby,
-    /// It is out of recovery.
     Primary,
 }
 
-/// What became of a client's transaction.
+/// The state of a client's transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was not asked to commit yet.
+    /// The client has not sent the commit yet.
     Open,
     /// The commit has not returned.
     Waits,
-    /// It returned.
+    /// The commit returned normally.
     Committed,
-    /// It returned with a warning: the wait was cancelled (P2).
+    /// The commit returned with a warning, because its wait was cancelled (P2).
     Warned,
     /// The connection ended before an answer.
     Lost,
 }
 
-/// What can be seen of one server.
+/// The observable state of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
     pub doing: Doing,
-    /// The timeline that it writes or replays; none when it does not answer.
+    /// The timeline that the server writes or replays. `None` if it accepts no connections.
     pub timeline: Option<u32>,
     /// The control file's timeline.
     pub control: u32,
@@ -60,9 +57,9 @@ pub struct Seen {
     pub rows: BTreeSet<u32>,
     /// Each former timeline, and how many of the rows were written before its end.
     pub history: Vec<(u32, usize)>,
-    /// Whom it streams from.
+    /// The index of the upstream.
     pub streams_from: Option<usize>,
-    /// Who streams from it, and how many of the rows in its log each has flushed.
+    /// For each connected standby, how many of this server's rows it has flushed.
     pub flushed: BTreeMap<usize, usize>,
 }
 
@@ -86,8 +83,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// The first is a primary that waits for nobody, and the others stream from it. `misreading`: an error in
-    /// the model, to test whether it is found.
+    /// Server 0 starts as a primary without synchronous standbys, and the others stream from it. `misreading`
+    /// adds a deliberate error to the model, to test that the comparison detects it.
     pub fn new(servers: usize, seed: u64, misreading: Option<Misreading>) -> Self {
         let rules = WorldRules {
             signal_before_start: false,
@@ -109,7 +106,7 @@ impl Servers {
                 agent: None,
                 beat: 0,
                 pg: world.id(),
-                state: State::Down,
+                state: PostgresState::Down,
                 terminating: false,
                 lease_from: None,
             };
@@ -136,7 +133,7 @@ impl Servers {
         self.world.members.get(m).map_or(Incarnation(0), |member| member.promise.incarnation)
     }
 
-    /// Opens a transaction that writes this row and does not end.
+    /// Opens a transaction that writes this row, and leaves it open.
     pub fn begin(&mut self, row: u32, m: usize) {
         let Some(member) = self.world.members.get(m).filter(|member| member.primary().is_some()) else {
             return;
@@ -148,7 +145,7 @@ impl Servers {
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 
-    /// Commits an open transaction; a weak commit waits for no standby (P15).
+    /// Commits an open transaction. A `weak` commit waits for no standby (P15).
     pub fn commit(&mut self, row: u32, weak: bool) {
         let Some(m) = self.open_on(row) else { return };
         let record = self.world.id();
@@ -183,7 +180,6 @@ impl Servers {
         (self.outcome(row) == Some(Outcome::Open)).then_some(transaction.server)
     }
 
-    /// What became of a transaction.
     pub fn outcome(&self, row: u32) -> Option<Outcome> {
         let transaction = self.transactions.get(&row)?;
         if transaction.ended.is_some() {
@@ -199,12 +195,11 @@ impl Servers {
         })
     }
 
-    /// All transactions and what became of them.
     pub fn outcomes(&self) -> BTreeMap<u32, Outcome> {
         self.transactions.keys().filter_map(|row| Some((*row, self.outcome(*row)?))).collect()
     }
 
-    /// Remembers the results of transactions, because their server may end.
+    /// Stores the outcomes of finished transactions, before their server is stopped.
     fn note_outcomes(&mut self) {
         for (row, outcome) in self.outcomes() {
             if let Some(transaction) = self.transactions.get_mut(&row)
@@ -215,7 +210,7 @@ impl Servers {
         }
     }
 
-    /// A record that commits nothing: a checkpoint's, or that of a transaction that has not ended.
+    /// Writes a WAL record that commits nothing, for a checkpoint or an open transaction.
     fn write_other(&mut self, m: usize) {
         let record = self.world.id();
         let Some(member) = self.world.members.get_mut(m) else { return };
@@ -234,12 +229,13 @@ impl Servers {
         }
     }
 
-    /// Sets the names of a running primary and reloads. Also checkpoints, unless the checkpointer is suspended.
+    /// Sets the names of a running primary and reloads. Also checkpoints, unless the checkpointer is
+    /// suspended.
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
-            // Not in force before the checkpointer has read them (P5).
-            if let Some(primary) = self.world.members.get_mut(m).and_then(Member::primary_mut) {
+            // The names take effect only when the checkpointer has read them (P5).
+            if let Some(primary) = self.world.primary_mut(m) {
                 primary.changes += 1;
             }
         } else {
@@ -262,14 +258,14 @@ impl Servers {
         }
     }
 
-    /// Stops a server fast: sessions end, a shutdown checkpoint, its walsenders catch up.
+    /// A fast shutdown: ends the sessions, writes a checkpoint, and waits for the standbys to receive it.
     pub fn stop(&mut self, m: usize) {
         self.note_outcomes();
         self.world.stop_fast(m);
         self.settle();
     }
 
-    /// Every process of a server is gone at once.
+    /// Kills every process of a server at once.
     pub fn kill(&mut self, m: usize) {
         self.note_outcomes();
         self.held.remove(&m);
@@ -281,7 +277,7 @@ impl Servers {
     pub fn start_primary(&mut self, m: usize, names: Names) {
         let newest = self.misreads(Misreading::NewestTimeline);
         let control = newest || self.data(m).is_some_and(|data| data.control == data.wal.timeline().0);
-        if let Some(data) = self.world.members.get_mut(m).and_then(|member| member.data.as_mut()) {
+        if let Some(data) = self.world.data_mut(m) {
             data.signal = false;
         }
         if control {
@@ -297,7 +293,7 @@ impl Servers {
 
     /// Starts a stopped directory as a standby.
     pub fn start_standby(&mut self, m: usize, upstream: Option<usize>) {
-        if let Some(data) = self.world.members.get_mut(m).and_then(|member| member.data.as_mut()) {
+        if let Some(data) = self.world.data_mut(m) {
             data.signal = true;
         }
         self.world.start_postgres(m, None);
@@ -319,7 +315,7 @@ impl Servers {
         self.settle();
     }
 
-    /// Lets a running standby stream from nobody.
+    /// Empties `primary_conninfo` of a running standby.
     pub fn detach(&mut self, m: usize) {
         self.world.detach(m);
         self.settle();
@@ -335,7 +331,7 @@ impl Servers {
         self.settle();
     }
 
-    /// Whether anything passes between two servers.
+    /// Whether the link from `a` to `b` is up.
     pub fn linked(&self, a: usize, b: usize) -> bool {
         self.world.net.passes(a, b)
     }
@@ -353,7 +349,7 @@ impl Servers {
         let Some(source) = self.data(from).cloned() else { return };
         let (copies, keeps) =
             (self.misreads(Misreading::RewindCopies), self.misreads(Misreading::RewindKeepsHistory));
-        if let Some(data) = self.world.members.get_mut(m).and_then(|member| member.data.as_mut()) {
+        if let Some(data) = self.world.data_mut(m) {
             let planted = data.planted.clone();
             if copies {
                 data.control = 0;
@@ -375,7 +371,7 @@ impl Servers {
         }
     }
 
-    /// Pauses the replay of a standby, or lets it go on.
+    /// Pauses or resumes the replay of a standby.
     pub fn pause(&mut self, m: usize, pause: bool) {
         let now = self.world.now;
         let Some(member) = self.world.members.get_mut(m) else { return };
@@ -391,12 +387,12 @@ impl Servers {
         self.world.members.get(m).and_then(Member::standby).is_some_and(StandbyState::is_paused)
     }
 
-    /// Stops every process of a server with a signal, or lets them go on.
+    /// Suspends or resumes every process of a server, like SIGSTOP and SIGCONT.
     pub fn freeze(&mut self, m: usize, freeze: bool) {
         let now = self.world.now;
         let Some(member) = self.world.members.get_mut(m) else { return };
         if freeze {
-            member.pg_frozen = now + FROZEN;
+            member.pg_frozen = now + FREEZE_TIME;
             // Stay below the replication timeout, so that the next WAL is still sent to this server.
             self.run_until(now + SECOND);
         } else {
@@ -406,30 +402,29 @@ impl Servers {
         }
     }
 
-    /// Whether its processes are stopped.
     pub fn is_frozen(&self, m: usize) -> bool {
         self.world.members.get(m).is_some_and(|member| member.pg_frozen > self.world.now)
     }
 
     pub fn data(&self, m: usize) -> Option<&Data> {
-        self.world.members.get(m).and_then(|member| member.data.as_ref())
+        self.world.data(m)
     }
 
     pub fn doing(&self, m: usize) -> Doing {
         let Some(member) = self.world.members.get(m) else { return Doing::Down };
         match member.pod.as_ref().map(|pod| &pod.state) {
-            Some(State::Primary(_)) => Doing::Primary,
-            Some(State::Standby(_)) => {
+            Some(PostgresState::Primary(_)) => Doing::Primary,
+            Some(PostgresState::Standby(_)) => {
                 let consistent =
                     member.data.as_ref().is_some_and(|data| data.wal.end() >= data.consistent_at);
                 if consistent { Doing::Standby } else { Doing::Recovering }
             }
-            Some(State::Starting(_)) => Doing::Recovering,
-            Some(State::Down) | None => Doing::Down,
+            Some(PostgresState::Starting(_)) => Doing::Recovering,
+            Some(PostgresState::Down) | None => Doing::Down,
         }
     }
 
-    /// Whom `primary_conninfo` of a running standby names.
+    /// The server that a running standby's `primary_conninfo` names.
     pub fn upstream(&self, m: usize) -> Option<usize> {
         let upstream = self.world.members.get(m)?.standby()?.upstream.as_ref()?;
         usize::try_from(upstream.boot.0).ok()?.checked_sub(1)
@@ -441,7 +436,8 @@ impl Servers {
         ours.wal.common(&theirs.wal) < ours.wal.end()
     }
 
-    /// Whether the two logs differ where PostgreSQL cannot see it: other content on the same timeline (P11, P24).
+    /// Whether the two logs differ where PostgreSQL cannot see it: other content on the same timeline (P11,
+    /// P24).
     pub fn conflicts(&self, a: usize, b: usize) -> bool {
         let (Some(a), Some(b)) = (self.data(a), self.data(b)) else { return false };
         let common = a.wal.common(&b.wal);
@@ -451,12 +447,11 @@ impl Servers {
         }
     }
 
-    /// What can be seen of one server.
     pub fn seen(&self, m: usize) -> Seen {
         self.seen_without(m, &BTreeSet::new())
     }
 
-    /// The same when these rows are hidden from its readers.
+    /// Like `seen`, but as if the rows in `hidden` were invisible.
     pub fn seen_without(&self, m: usize, hidden: &BTreeSet<u32>) -> Seen {
         let doing = self.doing(m);
         let (now, nothing) = (self.world.now, Data::default());
@@ -513,7 +508,7 @@ impl Servers {
 
     /// Runs the model until all delays and timeouts have passed.
     fn settle(&mut self) {
-        self.run_until(self.world.now + SETTLES);
+        self.run_until(self.world.now + SETTLE_TIME);
     }
 
     fn run_until(&mut self, end: u64) {

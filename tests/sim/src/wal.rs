@@ -1,27 +1,26 @@
 //! The write-ahead log of one data directory: a list of records, each one unit of LSN long.
 //!
-//! A crash of the process keeps everything that was written. A power cut keeps what was flushed, and perhaps a
-//! part of the rest.
+//! A crash of the process keeps everything that was written. A power cut keeps what was flushed, and perhaps
+//! a part of the rest.
 
 use ha::{Lsn, Position, Timeline};
 
-/// One record. It names the record before it, so two logs that have a record in common have everything before
-/// it in common. I11 checks that nobody joins logs that do not belong together.
+/// One WAL record. It names its predecessor, so two logs that share a record also share everything before it.
+/// The check of I11 uses this link to detect WAL that is appended to the wrong log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rec {
+pub struct WalRecord {
     pub id: u64,
-    /// The record before it; 0 for the first.
+    /// The id of the previous record, or 0 for the first.
     pub prev: u64,
-    /// The timeline that it was written on.
     pub timeline: u32,
 }
 
-/// A log and how far it is safe against power cuts.
+/// A log and how much of it would survive a power cut.
 #[derive(Debug, Clone, Default)]
 pub struct Wal {
     /// All valid records.
-    pub records: Vec<Rec>,
-    /// So many of them are flushed.
+    pub records: Vec<WalRecord>,
+    /// The number of flushed records.
     pub flushed: usize,
 }
 
@@ -36,27 +35,25 @@ impl Wal {
         Timeline(self.records.last().map_or(0, |rec| rec.timeline))
     }
 
-    /// Writes a record at the end.
     pub fn append(&mut self, id: u64, timeline: u32) {
         let prev = self.records.last().map_or(0, |rec| rec.id);
-        self.records.push(Rec { id, prev, timeline });
+        self.records.push(WalRecord { id, prev, timeline });
     }
 
     pub fn position_of(&self, end: usize) -> Position {
         Position { timeline: Timeline(self.at(end).map_or(0, |rec| rec.timeline)), lsn: Lsn(end as u64) }
     }
 
-    /// The end as a position.
     pub fn position(&self) -> Position {
-        Position { timeline: self.timeline(), lsn: Lsn(self.end() as u64) }
+        self.position_of(self.end())
     }
 
     /// The record that ends at this position.
-    pub fn at(&self, end: usize) -> Option<Rec> {
+    pub fn at(&self, end: usize) -> Option<WalRecord> {
         end.checked_sub(1).and_then(|index| self.records.get(index)).copied()
     }
 
-    /// The length of the common beginning, by content.
+    /// The length of the common prefix, compared by content.
     pub fn common(&self, other: &Self) -> usize {
         let agree =
             |at: usize| self.records.get(at).map(|rec| rec.id) == other.records.get(at).map(|rec| rec.id);

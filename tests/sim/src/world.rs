@@ -13,18 +13,18 @@ use crate::faults::FAULTS;
 use crate::faults::triggered::{Moment, Trigger};
 use crate::invariants::Oracle;
 use crate::lost_record::Rebuild;
-use crate::member::{Member, Pod, State};
+use crate::member::{Agent, Data, Member, Pod, PostgresState, PrimaryState, StandbyState};
 use crate::misreading::Misreading;
 use crate::mutation::WorldRules;
 use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// The weights of this many leading entries of `FAULTS` come from the world's main dice.
+/// The first this many entries of `FAULTS` draw their weights from the world's main generator.
 const FIRST_FAULTS: usize = 19;
 
-/// What a scenario's transcript shows.
-const TOLD: [&str; 12] = [
+/// A scenario's transcript shows the trace lines that contain one of these texts.
+const TRANSCRIPT_KEYWORDS: [&str; 12] = [
     "FAULT",
     "RECORD",
     "VIOLATION",
@@ -44,14 +44,12 @@ const TOLD: [&str; 12] = [
 pub struct World {
     /// Nanoseconds since the beginning.
     pub now: u64,
-    /// The events to come.
     pub queue: Queue,
-    /// All randomness.
     pub dice: Dice,
     pub members: Vec<Member>,
     pub api: ApiServer,
     pub net: Network,
-    /// Streams.
+    /// The replication streams, by id.
     pub conns: BTreeMap<u64, Conn>,
     /// The settings that users want.
     pub settings: Settings,
@@ -61,39 +59,35 @@ pub struct World {
     pub world_rules: WorldRules,
     /// An error in the model of PostgreSQL, to test whether the comparison with real servers finds it.
     pub misreading: Option<Misreading>,
-    /// What the invariants are judged by.
     pub oracle: Oracle,
-    /// Print what happens.
+    /// Print the trace to stdout.
     pub trace: bool,
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// Invariants that do not end a scenario, and whether each was violated yet.
+    /// The invariants that do not end a scenario, and whether each has been violated yet.
     pub(crate) past: BTreeMap<String, bool>,
-    /// Faults have ended.
+    /// No more faults are injected.
     pub calm: bool,
-    /// Events handled.
     pub events: u64,
-    /// How many commits in a thousand wait for no standby, so that nothing is promised for them (P15).
+    /// Per mille of commits that wait for no standby, and so have no durability guarantee (P15).
     pub weak_commits: u64,
-    /// The usual number of these, while nobody has changed `synchronous_commit`.
+    /// The value of `weak_commits` while no fault has changed `synchronous_commit`.
     pub(crate) weak_usually: u64,
-    /// The operator's processes. None where members learn of settings directly.
+    /// The operator's processes. If `None`, members get the settings directly.
     pub operators: Option<Operators>,
     pub seed: u64,
-    /// Faults so far.
     pub fault_count: u64,
-    /// Faults that are left out, by number.
+    /// The numbers of the faults to skip, for shrinking a seed.
     pub skip: BTreeSet<u64>,
     /// Agents keep their decision logs.
     pub logs: bool,
-    /// The notes are a scenario's transcript.
+    /// `notes` collects a scenario's transcript, not only faults.
     pub transcript: bool,
-    /// Descriptions of the faults, if they are wanted.
+    /// The collected trace lines, if collecting is on.
     pub notes: Option<RefCell<Vec<String>>>,
-    /// The newest copy was lost with a leader whose life nobody could prove to have ended, so the cluster waits
-    /// for a human.
+    /// The newest copy was lost with a leader that may still be running, so the cluster waits for a human.
     pub lost_leader: bool,
-    /// How often each kind of fault comes in this world.
+    /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
     /// Members whose next change of names is slow.
     pub(crate) slow_names: BTreeSet<usize>,
@@ -105,7 +99,7 @@ pub struct World {
     pub(crate) forgetful: Option<usize>,
     /// A hash of everything that happened, to compare two runs of one seed.
     pub(crate) digest: Option<RefCell<DefaultHasher>>,
-    /// Faults come seldom, so that none disturbs another.
+    /// Faults come at longer intervals, so that they rarely overlap.
     pub sparse: bool,
     /// Triggered faults that have not happened yet.
     pub(crate) triggers: BTreeMap<Moment, Trigger>,
@@ -113,7 +107,7 @@ pub struct World {
 }
 
 impl World {
-    /// A new cluster of this seed, whose pods start and whose record is uninitialised.
+    /// A new cluster of two to five members whose pods are about to start, with an uninitialised record.
     pub fn new(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
         let members = usize::try_from(Dice::new(!seed).between(2, 5)).unwrap_or(3);
         Self::of(members, seed, rules, world_rules, trace)
@@ -124,11 +118,7 @@ impl World {
         let mut world = Self::of(members, seed, rules, world_rules, false);
         world.net.heal();
         world.net.delay = 5;
-        world.api.lost_answers = 0;
-        world.api.refuses = 0;
-        world.api.late = 0;
-        world.api.repeats = 0;
-        world.api.lags = 0;
+        world.api.make_reliable();
         world.weak_commits = 0;
         world.weak_usually = 0;
         world.calm = true;
@@ -256,6 +246,40 @@ impl World {
         }
     }
 
+    pub(crate) fn boot(&self, m: usize) -> Option<Boot> {
+        self.members.get(m)?.boot()
+    }
+
+    pub(crate) fn data(&self, m: usize) -> Option<&Data> {
+        self.members.get(m)?.data.as_ref()
+    }
+
+    pub(crate) fn data_mut(&mut self, m: usize) -> Option<&mut Data> {
+        self.members.get_mut(m)?.data.as_mut()
+    }
+
+    pub(crate) fn pod_mut(&mut self, m: usize) -> Option<&mut Pod> {
+        self.members.get_mut(m)?.pod.as_mut()
+    }
+
+    /// Member `m`'s agent, unless the one with this life has ended.
+    pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
+        self.members.get_mut(m)?.agent_mut(life)
+    }
+
+    pub(crate) fn primary_mut(&mut self, m: usize) -> Option<&mut PrimaryState> {
+        self.members.get_mut(m)?.primary_mut()
+    }
+
+    pub(crate) fn standby_mut(&mut self, m: usize) -> Option<&mut StandbyState> {
+        self.members.get_mut(m)?.standby_mut()
+    }
+
+    /// Member `m`, unless the run `pg` of its PostgreSQL has ended.
+    pub(crate) fn member_with_pg(&mut self, m: usize, pg: u64) -> Option<&mut Member> {
+        self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg))
+    }
+
     /// A new unique number.
     pub fn id(&mut self) -> u64 {
         self.ids += 1;
@@ -267,7 +291,7 @@ impl World {
         self.trace || self.digest.is_some()
     }
 
-    /// Adds to the trace.
+    /// Adds a line to the trace. `what` is called only if the trace is printed, hashed or collected.
     pub fn say(&self, what: impl FnOnce() -> String) {
         if !self.is_watched() && self.notes.is_none() {
             return;
@@ -276,7 +300,7 @@ impl World {
         if let Some(digest) = &self.digest {
             (self.now, &what).hash(&mut *digest.borrow_mut());
         }
-        let told = self.transcript && TOLD.iter().any(|part| what.contains(part));
+        let told = self.transcript && TRANSCRIPT_KEYWORDS.iter().any(|part| what.contains(part));
         if let Some(notes) = self.notes.as_ref().filter(|_| told) {
             notes.borrow_mut().push(format!("{:>9.3}  {what}", seconds(self.now)));
         } else if let Some(notes) = self.notes.as_ref().filter(|_| what.starts_with("FAULT")) {
@@ -305,7 +329,7 @@ impl World {
         self.violation.get_or_insert(what);
     }
 
-    /// Schedules an event in so many nanoseconds.
+    /// Schedules an event after `delay` nanoseconds.
     pub fn later(&mut self, delay: u64, event: Event) {
         self.queue.push(self.now + delay, event);
     }
@@ -347,7 +371,7 @@ impl World {
         }
     }
 
-    /// Handles the next event. False when none is left.
+    /// Handles the next event. Returns false if none is left.
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.queue.pop() else { return false };
         self.now = self.now.max(at);
@@ -445,7 +469,7 @@ impl World {
             agent: None,
             beat: now,
             pg,
-            state: State::Down,
+            state: PostgresState::Down,
             terminating: false,
             lease_from: None,
         });
@@ -467,7 +491,7 @@ impl World {
             return;
         }
         let silent = now.saturating_sub(running.beat) > 2 * SECOND;
-        let runs = !matches!(running.state, State::Down);
+        let runs = !matches!(running.state, PostgresState::Down);
         if silent && runs {
             self.say(|| format!("pg-{m} PID 1 kills Postgres: its agent is silent"));
             self.kill_postgres(m);
@@ -477,7 +501,8 @@ impl World {
 
     /// Ends the pod at once. With `power`, WAL that was not flushed is lost, too.
     pub fn kill_pod(&mut self, m: usize, power: bool) {
-        // Backends that have outlived their postmaster end with the pod. What they wrote is on the same volume.
+        // Backends that have outlived their postmaster end with the pod. What they wrote is on the same
+        // volume.
         self.end_zombies_beside(m);
         self.kill_postgres(m);
         let Some(member) = self.members.get_mut(m) else { return };
@@ -493,10 +518,10 @@ impl World {
     }
 }
 
-/// How often each kind of fault comes in this world: some often, some never.
+/// Draws the weight of each kind of fault for this world. Some become frequent, and some never happen.
 fn weights(seed: u64, dice: &mut Dice) -> [u64; FAULTS.len()] {
     let mut weights = [0; FAULTS.len()];
-    // Later kinds have dice of their own, so that a seed still makes the same cluster.
+    // Later kinds use a separate generator, so that adding a kind does not change a seed's cluster.
     let mut later = Dice::new(seed ^ 0x5EED);
     for (kind, (weight, (_, usual, _))) in weights.iter_mut().zip(FAULTS).enumerate() {
         let dice = if kind < FIRST_FAULTS { &mut *dice } else { &mut later };

@@ -1,15 +1,16 @@
-//! Zombies: an old server that goes on beside the new life of its member, with the same incarnation (§2).
+//! Zombies: old servers that keep running beside the new life of their member, with the same incarnation
+//! (§2).
 //!
-//! Backends outlive their postmaster by seconds (P7). A pod that was deleted by force on a cut-off node runs on
-//! there, with a volume that is attached twice. A zombie keeps its streams, its sessions and its own copy of
-//! the volume. It ends when its PostgreSQL ends.
+//! Backends outlive their postmaster by seconds (P7). A pod that was force-deleted on an unreachable node
+//! keeps running there, with a volume that is attached twice. A zombie keeps its streams, its sessions and
+//! its own copy of the volume. It ends when its PostgreSQL ends.
 
 use ha::Boot;
 
 use crate::dice::MS;
 use crate::event::Event;
 use crate::faults::Heal;
-use crate::member::{LongAct, Member, State};
+use crate::member::{Member, PostgresState};
 use crate::world::World;
 
 impl World {
@@ -18,8 +19,8 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force, without it if
-    /// only the postmaster died. Returns the zombie's index, or `None` if the member is not a primary.
+    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force, without
+    /// it if only the postmaster died. Returns the zombie's index, or `None` if the member is not a primary.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -31,19 +32,14 @@ impl World {
         if !whole_pod {
             let mut agent = pod.agent.take();
             if let Some(agent) = &mut agent {
-                if matches!(agent.busy, Some(LongAct::Promotion | LongAct::Stop)) {
-                    agent.busy = None;
-                }
-                agent.doing.clear();
-                // An order for the old PostgreSQL must not reach the next one.
-                agent.names_ordered = None;
+                agent.cancel_server_actions();
             }
             member.pod = Some(crate::member::Pod {
                 boot: pod.boot,
                 agent,
                 beat: pod.beat,
                 pg: life,
-                state: State::Down,
+                state: PostgresState::Down,
                 terminating: pod.terminating,
                 lease_from: pod.lease_from,
             });
@@ -54,7 +50,7 @@ impl World {
             pod.beat = u64::MAX;
         }
         if let Some(agent) = &mut pod.agent {
-            // The queue's events for the old index are lost, so the agent begins a new turn.
+            // Queued events name the old index and no longer reach this agent, so reset its actions.
             agent.busy = None;
             agent.doing.clear();
             agent.next_tick = self.now;
@@ -101,7 +97,7 @@ impl World {
         Some(z)
     }
 
-    /// Kills only the postmaster. Its backends and walsenders go on until somebody ends them.
+    /// Kills only the postmaster. Its backends and walsenders keep running for a while.
     pub fn kill_postmaster(&mut self, m: usize) {
         let rule = self.world_rules.end_every_process;
         let lives = if rule { self.dice.millis(2, 60) } else { self.dice.millis(2_000, 8_000) };
@@ -149,7 +145,7 @@ impl World {
                 && member
                     .pod
                     .as_ref()
-                    .is_some_and(|pod| Some(pod.boot) == boot && matches!(pod.state, State::Down))
+                    .is_some_and(|pod| Some(pod.boot) == boot && matches!(pod.state, PostgresState::Down))
         });
         if let Some(data) = heir.and_then(|member| member.data.as_mut())
             && data.wal.common(&wal) == data.wal.end()
@@ -158,29 +154,23 @@ impl World {
         }
     }
 
+    /// The zombies that run in this member's current pod.
+    fn zombies_beside(&self, m: usize) -> Vec<usize> {
+        let Some(boot) = self.boot(m) else { return Vec::new() };
+        (self.member_count()..self.members.len()).filter(|z| self.boot(*z) == Some(boot)).collect()
+    }
+
     /// Ends every process of an older PostgreSQL in this pod, as the driver does before a start.
     pub fn end_zombies_beside(&mut self, m: usize) {
-        let Some(boot) = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot)
-        else {
-            return;
-        };
-        for z in self.member_count()..self.members.len() {
-            if self.members.get(z).and_then(|zombie| zombie.pod.as_ref()).map(|pod| pod.boot) == Some(boot) {
-                self.end_zombie(z);
-            }
+        for z in self.zombies_beside(m) {
+            self.end_zombie(z);
         }
     }
 
-    /// Without the rule `end_every_process`, a starting server finds the WAL of old backends that still run.
+    /// With `end_every_process` off, a starting server finds the WAL of old backends that still run.
     pub fn start_over_zombies(&mut self, m: usize) {
-        let Some(boot) = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot)
-        else {
-            return;
-        };
-        for z in self.member_count()..self.members.len() {
-            if self.members.get(z).and_then(|zombie| zombie.pod.as_ref()).map(|pod| pod.boot) == Some(boot) {
-                self.merge_zombie_log(z);
-            }
+        for z in self.zombies_beside(m) {
+            self.merge_zombie_log(z);
         }
     }
 }

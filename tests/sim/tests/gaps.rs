@@ -1,7 +1,8 @@
-//! Measures how long no commit is acknowledged after the leader fails in a quiet world. Fails if the protocol itself
-//! causes a stall, such as a retry with a long pause or two members that wait for each other.
+//! Measures how long no commit is acknowledged after the leader fails in a quiet world. Fails if the protocol
+//! itself causes a stall, such as a retry with a long pause or two members that wait for each other.
 //!
-//! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture` prints the distribution of more seeds.
+//! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture` prints the distribution of
+//! more seeds.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test fails by panicking and tells people")]
 
@@ -13,18 +14,18 @@ use sim::world::World;
 
 /// How the leader fails.
 #[derive(Debug, Clone, Copy)]
-enum Fault {
-    /// Its postmaster and all backends die; the agent lives.
+enum LeaderFault {
+    /// The postmaster and all backends die, but the agent survives.
     Postgres,
-    /// Its pod dies and comes back after a second.
+    /// The pod dies and comes back after a second.
     Pod,
-    /// Its node has no power.
+    /// The node loses power.
     Power,
-    /// Its node has no network.
+    /// The node is cut off from the other members.
     Cut,
 }
 
-impl Fault {
+impl LeaderFault {
     fn make(self, world: &mut World, m: usize) {
         match self {
             Self::Postgres => world.kill_postgres(m),
@@ -58,8 +59,9 @@ fn until(world: &mut World, seed: u64, what: &str, done: impl Fn(&World) -> bool
     }
 }
 
-/// The longest gap between acknowledgements, in nanoseconds, when `fault` follows `restarts` restarts of the leader.
-fn gap(seed: u64, fault: Fault, restarts: u64) -> u64 {
+/// The longest gap between acknowledgements, in nanoseconds, when `fault` follows `restarts` restarts of the
+/// leader.
+fn gap(seed: u64, fault: LeaderFault, restarts: u64) -> u64 {
     let mut world = World::quiet(3, seed, Rules::default(), WorldRules::default());
     let mut longest = 0;
     for round in 0..=restarts {
@@ -68,7 +70,7 @@ fn gap(seed: u64, fault: Fault, restarts: u64) -> u64 {
         until(&mut world, seed, "time", |world| world.now >= from);
         until(&mut world, seed, "a settled record", settled);
         let (leader, broken) = (world.leader().unwrap(), world.now);
-        let fault = if round < restarts { Fault::Pod } else { fault };
+        let fault = if round < restarts { LeaderFault::Pod } else { fault };
         fault.make(&mut world, leader);
         longest = 0;
         let mut last = world.oracle.acknowledged_at;
@@ -91,10 +93,10 @@ fn gap(seed: u64, fault: Fault, restarts: u64) -> u64 {
 fn no_seed_stalls_after_one_fault_of_the_leader() {
     let seeds = std::env::var("GAPS").map_or(20, |seeds| seeds.parse().unwrap());
     for (fault, bound) in [
-        (Fault::Postgres, 6 * SECOND),
-        (Fault::Pod, 6 * SECOND),
-        (Fault::Power, 8 * SECOND),
-        (Fault::Cut, 8 * SECOND),
+        (LeaderFault::Postgres, 6 * SECOND),
+        (LeaderFault::Pod, 6 * SECOND),
+        (LeaderFault::Power, 8 * SECOND),
+        (LeaderFault::Cut, 8 * SECOND),
     ] {
         for restarts in [0, 3] {
             let mut gaps: Vec<(u64, u64)> =

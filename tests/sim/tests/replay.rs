@@ -1,4 +1,4 @@
-//! The decision log of an agent replays, and a changed one does not.
+//! Tests that an agent's decision log replays, and that an incomplete one does not.
 
 use sim::replay::{replay, sample};
 

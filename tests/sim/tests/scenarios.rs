@@ -4,7 +4,7 @@ use std::path::Path;
 
 #[test]
 fn every_scenario_goes_as_written() {
-    // In the package's directory, where cargo runs tests.
+    // Cargo runs tests in the package's directory.
     let folder = Path::new("scenarios");
     let mut files: Vec<_> =
         std::fs::read_dir(folder).expect("scenarios").map(|entry| entry.expect("entry").path()).collect();
@@ -15,7 +15,7 @@ fn every_scenario_goes_as_written() {
         let text = std::fs::read_to_string(&file).expect("readable");
         let transcript =
             sim::scenario::transcript(&text).unwrap_or_else(|error| panic!("{file:?}: {error:#}"));
-        // A scenario with a rule switched off shows what happens without it; all others are clean.
+        // A scenario that switches a rule off must show a violation, and no other scenario may.
         let mutant = text.contains("> without ");
         assert_eq!(transcript.contains("VIOLATION"), mutant, "{file:?}:\n{transcript}");
         if transcript != text {

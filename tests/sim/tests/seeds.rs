@@ -1,10 +1,10 @@
-//! A few seeds of each kind on every test run; the long form is `matriarch-sim --seeds N`.
+//! Runs a few seeds of each kind in every test run. `matriarch-sim --seeds N` runs many more.
 
 use ha::Rules;
 use sim::mutation::WorldRules;
-use sim::{Kind, Mutation, Outcome, run};
+use sim::{Kind, Mutation, SeedOutcome, run};
 
-fn seed(seed: u64, kind: Kind) -> Outcome {
+fn seed(seed: u64, kind: Kind) -> SeedOutcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
 }
 
@@ -16,10 +16,10 @@ fn faults_break_no_invariant() {
     }
 }
 
-/// Seeds that failed once. A change of the simulator makes other worlds of them, so the first has a scenario as well,
-/// `former-leader-acknowledges-late`. In the second a leader raises its epoch while its pod is deleted by force. In the
-/// third a leader removes the WAL that a rewound member needs. In the fourth a user restores an old record while
-/// the node of the leader is gone.
+/// Seeds that once exposed a bug. A change to the simulator changes what a seed does, so the first one also
+/// has a scenario, `former-leader-acknowledges-late`. In the second, a leader raises its epoch while its pod
+/// is force-deleted. In the third, a leader removes the WAL that a rewound member needs. In the fourth, a
+/// user restores an old record while the leader's node is gone.
 const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::Path;
 
 const SECTION: &str = "## Traps that others fell into";
 
-/// The traps that a text names: `repository#number`, or a release of Patroni by its notes.
+/// The bugs that a text cites: `repository#number`, or a Patroni release such as `Patroni 4.1.1`.
 fn traps(text: &str) -> BTreeSet<String> {
     let words: Vec<&str> =
         text.split_whitespace().map(|word| word.trim_matches(&['.', ',', ':', ';', '(', ')'][..])).collect();
@@ -23,7 +23,7 @@ fn traps(text: &str) -> BTreeSet<String> {
     named
 }
 
-/// The files that a cell links to.
+/// The scenario files that a table cell links to.
 fn files(cell: &str) -> BTreeSet<String> {
     let links = cell.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
     links
@@ -36,7 +36,7 @@ fn files(cell: &str) -> BTreeSet<String> {
 
 /// Every scenario and the traps that its first comment names.
 fn scenarios() -> BTreeMap<String, BTreeSet<String>> {
-    // In the package's directory, where cargo runs tests.
+    // Cargo runs tests in the package's directory.
     let folder = std::fs::read_dir(Path::new("scenarios")).expect("scenarios");
     folder
         .map(|entry| {

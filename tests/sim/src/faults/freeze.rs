@@ -1,4 +1,4 @@
-//! Processes and whole nodes that freeze for a while, and what their clocks show then.
+//! Freezes the agent, PostgreSQL or the whole node for a while, and models the node's clock afterward.
 
 use ha::{Boot, DurabilityMode, Instant};
 
@@ -11,13 +11,13 @@ impl World {
         let long = self.dice.millis(300, 12_000);
         let until = self.now + long;
         let what = self.dice.between(0, 3);
-        // Asynchronous mode needs clocks that never stand still (§1.2).
+        // Only quorum mode tolerates a clock that stops (§1.2).
         let stands = what == 0 && self.dice.permille(400) && self.settings.mode == DurabilityMode::Quorum;
         self.say(|| {
             format!("FAULT pg-{m}: frozen ({what}, clock stands: {stands}) until {:.3}", seconds(until))
         });
         let Some(member) = self.members.get_mut(m) else { return };
-        // A longer freeze that has begun already stays.
+        // Never shorten a freeze that has already begun.
         if what != 1 {
             member.agent_frozen = member.agent_frozen.max(until);
         }
@@ -27,21 +27,21 @@ impl World {
         self.thaw_after(m, long, stands);
     }
 
-    /// Lets the frozen processes continue after so long. The clock of a paused virtual machine stands still,
-    /// too.
+    /// Resumes the frozen processes after `long` nanoseconds. `clock_stands` models a paused virtual machine,
+    /// whose clock stops, too.
     pub(crate) fn thaw_after(&mut self, m: usize, long: u64, clock_stands: bool) {
         let Some(member) = self.members.get(m) else { return };
-        let Some(pod) = member.pod.as_ref().map(|pod| pod.boot) else { return };
+        let Some(pod) = member.boot() else { return };
         let clock = clock_stands.then(|| member.clock(self.now));
         self.later(long, Event::Thaw { m, pod, clock });
     }
 
-    /// A paused virtual machine continues where it was, with its clock. A pod that has started since was not
-    /// paused, and its clock never goes back.
+    /// Resumes a paused virtual machine with the clock value at which it stopped. A pod that has started
+    /// since is left alone, because its clock must never go back.
     pub(crate) fn thaw(&mut self, m: usize, pod: Boot, clock: Option<Instant>) {
         let now = self.now;
         let Some(member) = self.members.get_mut(m) else { return };
-        if member.pod.as_ref().map(|pod| pod.boot) != Some(pod) {
+        if member.boot() != Some(pod) {
             return;
         }
         member.thawed = now;

@@ -1,4 +1,4 @@
-//! What people do by hand to the record, the route and the election, and what they repair.
+//! Manual changes to the record and the write route, forced promotions, and manual repairs.
 
 use crate::api_server::Hidden;
 use crate::dice::SECOND;
@@ -8,14 +8,13 @@ use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Somebody deletes or edits the record.
     pub(super) fn damage_record(&mut self) {
         let why = if self.dice.permille(500) { Hidden::Missing } else { Hidden::Tampered };
         self.lose_record(why);
     }
 
-    /// Makes the record unreadable until a human restores it. A deleted one is usually restored by the
-    /// operator, from what members keep.
+    /// Makes the record unreadable until a human restores it. Usually the operator restores a deleted record
+    /// from the members' copies first.
     pub(crate) fn lose_record(&mut self, why: Hidden) {
         if self.api.record.leader.is_none() {
             return;
@@ -29,8 +28,8 @@ impl World {
         }
     }
 
-    /// A human forces a member to lead, and withdraws that some time later. Usually writes have failed for a
-    /// while, sometimes the human is hasty or names an old epoch.
+    /// A human forces a member to lead, and withdraws the request later. Usually writes have been failing for
+    /// a while. Sometimes the human is hasty or names an old epoch.
     pub(super) fn force_promotion(&mut self, m: usize) {
         let now = self.now;
         let down = now.saturating_sub(self.oracle.acknowledged_at) > 3 * SECOND;
@@ -48,7 +47,7 @@ impl World {
             return;
         }
         let epoch = ha::Epoch(self.api.record.epoch.0.saturating_sub(u64::from(old)));
-        self.wish_forced(m, epoch);
+        self.request_forced_promotion(m, epoch);
         self.later(until, Event::Heal(Heal::Forced));
     }
 
@@ -63,14 +62,14 @@ impl World {
         });
         let leader = self.leader();
         for m in (0..self.member_count()).filter(|m| *m != left) {
-            // Sometimes a second one is left, which may hold less.
+            // Sometimes a second standby survives, which may have a shorter log.
             if Some(m) != leader && self.dice.permille(300) {
                 continue;
             }
             if cut {
                 self.net.isolate(m, false);
                 for other in (0..self.member_count()).filter(|other| *other != left) {
-                    // They still reach each other, and perhaps the API server.
+                    // The isolated members still reach each other, and perhaps the API server.
                     if let Some(link) = self.net.link_mut(m, other) {
                         link.up = true;
                     }
@@ -88,13 +87,13 @@ impl World {
     pub(crate) fn force_promotion_now(&mut self, m: usize) {
         let until = self.dice.millis(10_000, 40_000);
         if !self.calm && self.api.record.leader.is_some() {
-            self.wish_forced(m, self.api.record.epoch);
+            self.request_forced_promotion(m, self.api.record.epoch);
             self.later(until, Event::Heal(Heal::Forced));
         }
     }
 
     /// A human forces this member to lead after this epoch.
-    pub(crate) fn wish_forced(&mut self, m: usize, epoch: ha::Epoch) {
+    pub(crate) fn request_forced_promotion(&mut self, m: usize, epoch: ha::Epoch) {
         let Some(member) = self.members.get(m).map(|member| member.name.clone()) else { return };
         self.say(|| format!("FAULT a human wants {member} to lead after epoch {epoch}, whatever is lost"));
         let forced = ha::Forced { member, epoch };
@@ -134,7 +133,7 @@ impl World {
         self.later(until, Event::Heal(Heal::Record));
     }
 
-    /// Puts the old object back, with its old `resourceVersion`.
+    /// Restores an old Lease with its old `resourceVersion`.
     pub(crate) fn restore_record(&mut self, old: ha::Record, version: u64) {
         self.api.newest = Some(std::mem::replace(&mut self.api.record, old));
         self.api.version += 1;
@@ -150,9 +149,10 @@ impl World {
         }
     }
 
-    /// The recorded leader's pod runs on another node, and only a human can know that its old process has ended
-    /// (§2). The human confirms that only if its volume holds everything. If an election needs copies that are
-    /// lost for good, the human forces this member to lead, which lacks nothing.
+    /// A human confirms that the recorded leader's old process has ended. Only a human can know that once the
+    /// pod has moved to another node (§2). The human confirms only if the volume holds every commit. If an
+    /// election would need copies that are lost for good, the human also forces this member to lead, which
+    /// loses nothing.
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {
@@ -175,7 +175,7 @@ impl World {
             self.api.version += 1;
             let m = self.members.iter().position(|member| !member.zombie && member.id() == id);
             if let Some(m) = m.filter(|_| !self.copies_elect()) {
-                self.wish_forced(m, self.api.record.epoch);
+                self.request_forced_promotion(m, self.api.record.epoch);
             }
         } else {
             self.lost_leader = true;

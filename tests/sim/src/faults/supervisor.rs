@@ -1,19 +1,17 @@
-//! PID 1 hangs: it neither restarts its agent nor kills a PostgreSQL whose agent is silent.
+//! A hanging PID 1, which neither restarts its agent nor kills a PostgreSQL whose agent is silent.
 //!
-//! Then only the kubelet is left. Its liveness probe asks PID 1 itself, and after about six seconds without an
-//! answer it restarts the container, with everything in it. That stops a primary that nobody else can stop (§5,
-//! I15).
+//! The kubelet is then the last layer that can stop a primary. Its liveness probe asks PID 1 itself, and
+//! after about six seconds without an answer it restarts the container with all its processes (§5, I15).
 
 use crate::dice::SECOND;
 use crate::event::Event;
-use crate::faults::Heal;
 use crate::world::World;
 
 /// The longest time from the first unanswered probe until the container is killed.
-pub(crate) const PROBE: u64 = 6 * SECOND + SECOND / 2;
+pub(crate) const LIVENESS_TIMEOUT: u64 = 6 * SECOND + SECOND / 2;
 
 impl World {
-    /// PID 1 hangs. Sometimes its agent dies, too, or the member is cut off.
+    /// Makes PID 1 hang. Sometimes the agent dies, too, or the member is cut off.
     pub(super) fn hang_supervisor(&mut self, m: usize) {
         let long = self.dice.millis(500, 30_000);
         let (agent, cut) = (self.dice.permille(500), self.dice.permille(500));
@@ -24,21 +22,17 @@ impl World {
             self.kill_agent(m);
         }
         if cut {
-            self.say(|| format!("FAULT pg-{m}: cut off"));
-            self.net.isolate(m, false);
-            self.lose_api(m);
-            self.later(until, Event::Heal(Heal::Cut(m)));
-            self.later(until, Event::Heal(Heal::ApiLink(m)));
+            self.cut_off_now(m, until);
         }
     }
 
-    /// PID 1 hangs for so long, unless the kubelet restarts the container before.
+    /// Makes PID 1 hang for `long` nanoseconds, unless the kubelet restarts the container first.
     pub(crate) fn freeze_supervisor(&mut self, m: usize, long: u64) {
         let until = self.now + long;
         let Some(member) = self.members.get_mut(m) else { return };
         let Some(pod) = member.pod.as_ref().map(|pod| pod.boot.0) else { return };
         member.supervisor_frozen = member.supervisor_frozen.max(until);
-        let probed = self.dice.between(PROBE - SECOND, PROBE);
+        let probed = self.dice.between(LIVENESS_TIMEOUT - SECOND, LIVENESS_TIMEOUT);
         self.later(probed, Event::Probed { m, pod });
     }
 

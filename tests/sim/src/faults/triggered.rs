@@ -1,9 +1,8 @@
-//! Faults that are triggered by a rare event, such as a step of a promotion or a swap that has just taken
-//! effect.
+//! Faults that wait for a rare event, such as a step of a promotion or a swap that has just taken effect.
 //!
-//! A random fault hits such a window of milliseconds in one world of a thousand, a triggered one in most. It does only
-//! what could happen by chance: a crash, a cut connection, or a lost or late answer. `mutation.rs` lists the rules that
-//! matter only in such windows.
+//! A random fault hits such a window of milliseconds in one seed of a thousand, a triggered fault in most
+//! seeds. A triggered fault does only what could also happen by chance: a crash, a cut connection, or a lost
+//! or late response. `mutation.rs` lists the rules that matter only in such windows.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -17,9 +16,10 @@ use crate::world::World;
 /// The event that triggers a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Moment {
-    /// A promotion made a step: it planted files, told PostgreSQL, removed the signal file, or left recovery.
+    /// A step of a promotion: history files written, PostgreSQL signaled, signal file removed, or recovery
+    /// left.
     Step,
-    /// A win took effect, and the winner was not answered yet.
+    /// A win took effect, and the winner will not get the response.
     Won,
     /// A win took effect, and the winner will lose its power.
     Elected,
@@ -27,19 +27,19 @@ pub(crate) enum Moment {
     Committed,
     /// A lease was renewed, and its holder will crash.
     Renewed,
-    /// A lease was renewed, and its holder will hear of it late.
+    /// A lease was renewed, and its holder will get the response late.
     Prolonged,
     /// A lease was renewed, and its holder's agent will die before the next renewal.
     Forgotten,
     /// An electorate was widened.
     Widened,
-    /// An electorate was widened for a setting that is changed back.
+    /// An electorate was widened for a setting that the user will change back.
     Turned,
-    /// An electorate was widened by a member that will lose its node.
+    /// An electorate gained a member that will lose its node.
     Joined,
-    /// The record was written, and will be deleted before its writer is answered.
+    /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
-    /// An electorate was narrowed before its leader's disk had written that it was widened.
+    /// An electorate was narrowed before the leader had the widened record on disk.
     Narrowed,
     /// An electorate was widened, and only its leader will learn of it.
     Unkept,
@@ -47,7 +47,7 @@ pub(crate) enum Moment {
     Restored(usize, usize),
 }
 
-/// How often a trigger still fires. Like every fault, it has its own dice.
+/// An armed fault: how many more times it fires, and its own random generator.
 #[derive(Debug)]
 pub(crate) struct Trigger {
     left: u64,
@@ -63,7 +63,7 @@ pub enum FollowUp {
     ApiBack(usize),
     /// The agent is killed, sometimes PostgreSQL too. After it has read the record once, it is cut off.
     Forgets(usize),
-    /// The operator sees no changes for a while.
+    /// The operator's view becomes stale for a while.
     Behind,
     Node(usize),
     /// The record is deleted.
@@ -72,10 +72,10 @@ pub enum FollowUp {
     Leader,
     /// A member loses its power.
     Dies(usize),
-    /// Of the leader's standbys, only this one still reaches it.
+    /// Only the second member, a standby, still reaches the first, the leader.
     OneIsHeard(usize, usize),
-    /// The record is deleted, and all agents restart, so that only this leader and its new standby hold what
-    /// was done since.
+    /// The record is deleted and all agents restart. Only this leader and its new standby have the latest
+    /// commits.
     Forgotten(usize, usize),
     /// Only two members are left, and a human forces the first of them to lead.
     TwoLeft(usize, usize),
@@ -88,14 +88,13 @@ impl World {
         self.triggers.insert(moment, Trigger { left: times, dice });
     }
 
-    /// Interrupts steps of promotions.
     pub(super) fn interrupt_promotion(&mut self) {
         let times = self.dice.between(2, 5);
         self.arm_trigger(Moment::Step, times);
         self.fail_leader();
     }
 
-    /// The next winner is answered late, although it sees its win in the record.
+    /// Delays the response to the next winner, which still sees its win through the watch.
     pub(super) fn delay_answer_to_winner(&mut self) {
         self.arm_trigger(Moment::Won, 1);
         self.fail_leader();
@@ -123,20 +122,21 @@ impl World {
         self.arm_trigger(Moment::Renewed, 1);
     }
 
-    /// The holder of a lease learns late that it has renewed it, and is then cut off.
+    /// The leader learns late that it has renewed its lease, and is then cut off.
     pub(super) fn answer_renewal_late(&mut self) {
         self.arm_trigger(Moment::Prolonged, 1);
     }
 
-    /// The holder of a lease forgets when it renewed it, reads the record, and is then cut off.
+    /// The leader's agent restarts and so forgets when it renewed its lease, reads the record, and is then
+    /// cut off.
     pub(super) fn forget_renewal(&mut self) {
         if self.settings.mode == DurabilityMode::Async {
             self.arm_trigger(Moment::Forgotten, 1);
         }
     }
 
-    /// A standby does not see that a lease is still renewed. When it has sealed itself, the leader is cut off
-    /// instead.
+    /// Hides the renewals of the lease from one standby. Once that standby has sealed itself, the leader is
+    /// cut off instead.
     pub(super) fn hide_lease_from_standby(&mut self) {
         let blind = self.any_member();
         let Some(leader) = self.leader().filter(|leader| *leader != blind) else { return };
@@ -146,11 +146,7 @@ impl World {
         self.say(|| format!("FAULT pg-{blind}: sees neither pg-{leader} nor the record"));
         self.blind = Some(blind);
         self.lose_api(blind);
-        for (from, to) in [(blind, leader), (leader, blind)] {
-            if let Some(link) = self.net.link_mut(from, to) {
-                link.up = false;
-            }
-        }
+        self.net.cut_both(blind, leader);
     }
 
     /// A leader's agent dies before its disk has written the newest record.
@@ -163,13 +159,13 @@ impl World {
     pub(super) fn reverse_electorate_change(&mut self) {
         if self.member_count() > 2 {
             self.arm_trigger(Moment::Turned, 1);
-            self.other_acks();
+            self.toggle_acks();
             self.publish_settings();
         }
     }
 
-    /// A member is away until no electorate names it, and the operator sees no changes after that. The member
-    /// joins again, and then loses its node.
+    /// Keeps a member down until no electorate names it, and then freezes the operator's view. The member
+    /// rejoins and then loses its node.
     pub(super) fn lose_joined_member(&mut self, m: usize) {
         if self.member_count() < 3 || self.leader() == Some(m) {
             return;
@@ -179,14 +175,14 @@ impl World {
         });
         self.kill_pod(m, false);
         self.arm_trigger(Moment::Joined, 1);
-        // Longer than an electorate needs to shrink, and the operator to notice.
+        // Wait until the electorate has shrunk and the operator has noticed.
         let shrunk = self.dice.millis(6_500, 8_000);
         self.later(shrunk, Event::FollowUp { part: FollowUp::Behind });
         self.later(shrunk + 1_700 * MS, Event::PodStart { m });
         self.later(shrunk + 22_000 * MS, Event::Heal(Heal::Operators));
     }
 
-    fn other_acks(&mut self) {
+    fn toggle_acks(&mut self) {
         self.settings.acks = if self.settings.acks == 1 { 2 } else { 1 };
         self.say(|| format!("FAULT other wishes: acks {}", self.settings.acks));
     }
@@ -210,8 +206,8 @@ impl World {
         self.dice.millis(100, 1_500)
     }
 
-    /// Leaves two members, one of which holds less. A human forces the other one to lead, which loses its power
-    /// when it has won.
+    /// Leaves two members, one of which lags. A human forces the other one to lead, and it loses power right
+    /// after its win.
     pub(super) fn leave_two_members(&mut self) {
         let (left, less) = (self.any_member(), self.any_member());
         let Some(leader) = self.leader().filter(|leader| *leader != left && *leader != less) else { return };
@@ -227,8 +223,8 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::TwoLeft(left, less) });
     }
 
-    /// Whether a trigger for this event fires. If so, the world uses the trigger's dice until [`World::restore_dice`]
-    /// is called.
+    /// Whether a trigger for this event fires. If so, the world uses the trigger's dice until
+    /// [`World::restore_dice`] is called.
     pub(super) fn fires_trigger(&mut self, moment: Moment, permille: u64) -> bool {
         if self.calm {
             return false;
@@ -264,20 +260,17 @@ impl World {
         self.restore_dice(Moment::Step);
     }
 
-    /// Cuts this member off from everybody, after `from` nanoseconds and for at most `most` milliseconds.
+    /// Cuts this member off from its peers and the API server, after `from` nanoseconds and for at most
+    /// `most` milliseconds.
     fn cut_off(&mut self, m: usize, from: u64, most: u64) {
         let until = from + self.dice.millis(1_500, most);
         self.later(from, Event::Cut { m });
         self.later(until, Event::Heal(Heal::Cut(m)));
-        self.cut_api_after(m, from, until);
-    }
-
-    fn cut_api_after(&mut self, m: usize, from: u64, until: u64) {
         self.later(from, Event::CutApi { m });
         self.later(until, Event::Heal(Heal::ApiLink(m)));
     }
 
-    /// Cuts a member's power for long.
+    /// Cuts a member's power for 12 to 25 seconds.
     fn cut_power(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: power cut"));
         let delay = self.dice.millis(12_000, 25_000);
@@ -292,13 +285,13 @@ impl World {
         }
     }
 
-    /// This member's win took effect, by an election or by force.
+    /// Called when this member's win took effect, by an election or by force.
     pub(crate) fn on_win(&mut self, m: usize) {
         if self.fires_trigger(Moment::Elected, 900) {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // The agent waits for the answer for two seconds, and then reads the record.
+            // The agent waits two seconds for the response, and then reads the record.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);
@@ -337,14 +330,15 @@ impl World {
         None
     }
 
-    /// A member learns of its renewal. If that was late, it is cut off now.
+    /// Called when a member learns that its renewal succeeded. If a fault delayed the response, cuts the
+    /// member off.
     pub(crate) fn on_late_answer(&mut self, m: usize) {
         if self.api.deaf.remove(&m).is_some() && !self.calm {
             self.cut_off_for_long(m);
         }
     }
 
-    /// An agent has read the record for the first time.
+    /// Called when an agent has read the record for the first time.
     pub(crate) fn on_first_read(&mut self, m: usize) {
         if self.forgetful == Some(m) && !self.calm {
             self.forgetful = None;
@@ -355,11 +349,16 @@ impl World {
     /// Cuts a member off for longer than a lease lasts.
     fn cut_off_for_long(&mut self, m: usize) {
         let until = self.dice.millis(16_000, 24_000);
+        self.cut_off_now(m, until);
+    }
+
+    /// Cuts a member off from its peers and the API server for `duration` nanoseconds.
+    pub(super) fn cut_off_now(&mut self, m: usize, duration: u64) {
         self.say(|| format!("FAULT pg-{m}: cut off"));
         self.net.isolate(m, false);
         self.lose_api(m);
-        self.later(until, Event::Heal(Heal::Cut(m)));
-        self.later(until, Event::Heal(Heal::ApiLink(m)));
+        self.later(duration, Event::Heal(Heal::Cut(m)));
+        self.later(duration, Event::Heal(Heal::ApiLink(m)));
     }
 
     pub(crate) fn on_electorate_changed(&mut self, m: usize, widened: bool) {
@@ -380,9 +379,9 @@ impl World {
         }
         if widened && self.fires_trigger(Moment::Turned, 1000) {
             self.slow_names.insert(m);
-            self.other_acks();
+            self.toggle_acks();
             let soon = self.dice.millis(5, 250);
-            self.wish_soon(m, soon);
+            self.deliver_settings_soon(m, soon);
             self.restore_dice(Moment::Turned);
             return;
         }
@@ -393,7 +392,7 @@ impl World {
         if widened {
             let stalls = self.dice.millis(2_000, 5_000);
             self.say(|| format!("FAULT pg-{m}: what it keeps of the record is written late"));
-            let agent = self.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
+            let agent = self.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             if let Some(agent) = agent.filter(|agent| !agent.keeping) {
                 agent.keeping = true;
                 let life = agent.life;
@@ -414,7 +413,6 @@ impl World {
         self.members.iter().position(|member| !member.zombie && member.id() == *new)
     }
 
-    /// A later part of a fault.
     pub(crate) fn follow_up(&mut self, part: FollowUp) {
         if self.calm {
             return;
@@ -433,14 +431,15 @@ impl World {
             FollowUp::ApiBack(m) => {
                 self.api.down = false;
                 self.api.deaf.remove(&m);
-                let agent = self.members.get_mut(m).and_then(|member| member.pod.as_mut()?.agent.as_mut());
+                let agent = self.pod_mut(m).and_then(|pod| pod.agent.as_mut());
                 if let Some(agent) = agent {
                     agent.asked = 0;
                 }
                 self.wake_agent(m);
             }
             FollowUp::Forgets(m) => {
-                // The agent restarts before PID 1 would kill PostgreSQL. Sometimes the fault kills PostgreSQL, too.
+                // The agent restarts before PID 1 would kill PostgreSQL. Sometimes the fault kills
+                // PostgreSQL, too.
                 let (delay, gone) = (self.dice.millis(1_000, 1_900), self.dice.permille(500));
                 self.forgetful = Some(m);
                 self.kill_agent_for(m, delay);
@@ -469,7 +468,8 @@ impl World {
         }
     }
 
-    /// Called right after a write of the record. Returns the delay of the writer's answer, if a fault delays it.
+    /// Called right after a write of the record. Returns the delay of the writer's answer, if a fault delays
+    /// it.
     pub(crate) fn on_record_written(&mut self, m: usize, purpose: Purpose) -> Option<u64> {
         let often = match purpose {
             Purpose::Win | Purpose::Force => 800,
@@ -479,7 +479,7 @@ impl World {
         if !self.fires_trigger(Moment::Deleted, often) {
             return None;
         }
-        // At once, or when some members have heard of it.
+        // Delete the record at once, or after some members have seen the write.
         let soon = if self.dice.permille(600) { 0 } else { self.dice.millis(1, 300) };
         self.later(soon, Event::FollowUp { part: FollowUp::Deleted });
         let late = self.dice.millis(20, 1_950);
@@ -501,14 +501,12 @@ impl World {
         answered
     }
 
-    /// This member has sealed itself. If its win was not answered, the API server is down until it has given up
-    /// waiting, so that nobody else wins first.
+    /// Called when this member has sealed itself. If it is still waiting for the response to its win, the API
+    /// server goes down until the member gives up, so that no other member wins first.
     pub(crate) fn on_seal(&mut self, m: usize) {
         if self.blind == Some(m) && !self.calm {
             self.blind = None;
-            if let Some(up) = self.net.api.get_mut(m) {
-                *up = true;
-            }
+            self.net.set_api(m, true);
             if let Some(leader) = self.leader().filter(|leader| *leader != m) {
                 self.cut_off(leader, 0, 15_000);
             }
@@ -525,11 +523,8 @@ impl World {
         self.api.deaf.get(&m).is_some_and(|until| *until > self.now)
     }
 
-    /// Cuts this member off from the API server.
     pub(crate) fn lose_api(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: cut off from the API server"));
-        if let Some(up) = self.net.api.get_mut(m) {
-            *up = false;
-        }
+        self.net.set_api(m, false);
     }
 }

@@ -1,8 +1,8 @@
-//! What users do to a running cluster: they delete claims, change the write route, and lower
-//! `synchronous_commit`. Also what happens to wall clocks and nodes.
+//! Faults that users cause (a deleted claim, a changed write route, a lowered `synchronous_commit`), and
+//! faults of wall clocks and nodes.
 //!
-//! Each ends by itself or with the other faults. The protocol survives all of them: a claim is deleted only if
-//! nobody needs its copy.
+//! Each ends on its own or when all faults end. The protocol must survive all of them, so a volume is lost
+//! only if the cluster can spare its copy.
 
 use ha::Boot;
 
@@ -11,7 +11,7 @@ use crate::faults::Heal;
 use crate::world::World;
 
 impl World {
-    /// Somebody deletes a member's claim and pod. The claim disappears when the pod has ended.
+    /// A user deletes a member's claim and pod. The claim disappears when the pod has ended.
     pub(super) fn delete_claim(&mut self, m: usize) {
         let Some(member) = self.members.get_mut(m).filter(|member| member.pod.is_some()) else { return };
         member.claim_deleted = true;
@@ -19,8 +19,8 @@ impl World {
         self.terminate(m);
     }
 
-    /// The pod has ended. True if its claim was deleted and the volume is lost. The user keeps the volume if it
-    /// holds what might be missed (§3).
+    /// Called when the pod has ended. Replaces the volume if its claim was deleted, and returns whether it
+    /// did. The user keeps a volume that the cluster cannot spare (§3).
     pub(super) fn loses_claim(&mut self, m: usize) -> bool {
         let spare = self.can_spare(m);
         let Some(member) = self.members.get_mut(m) else { return false };
@@ -31,9 +31,9 @@ impl World {
         deleted && spare
     }
 
-    /// Somebody deletes the write route's slice, or points it at another pod.
+    /// A user deletes the write route's EndpointSlice, or points it at another pod.
     pub(super) fn damage_route(&mut self, m: usize) {
-        let boot = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot);
+        let boot = self.boot(m);
         if self.dice.permille(500) {
             self.say(|| "FAULT somebody deletes the slice of the write route".to_owned());
             self.api.route = None;
@@ -44,7 +44,8 @@ impl World {
         }
     }
 
-    /// Users lower `synchronous_commit` for roles or databases, so nothing is promised for their commits (P15).
+    /// Users lower `synchronous_commit` for roles or databases, so nothing is promised for their commits
+    /// (P15).
     pub(super) fn lower_synchronous_commit(&mut self) {
         self.weak_commits = self.dice.between(200, 1000);
         let until = self.dice.millis(2_000, 20_000);
@@ -52,7 +53,7 @@ impl World {
         self.later(until, Event::Heal(Heal::SynchronousCommit));
     }
 
-    /// Somebody sets the wall clock of a member's machine. No deadline depends on it (§5).
+    /// Steps the wall clock of a member's node. No deadline may depend on that clock (§5).
     pub(super) fn step_wall_clock(&mut self, m: usize) {
         let by = self.dice.millis(500, 60_000);
         let back = self.dice.permille(500);
@@ -81,7 +82,6 @@ impl World {
         self.later(until, Event::Heal(Heal::Node(m)));
     }
 
-    /// The node is there again, with its volume.
     pub(super) fn node_returns(&mut self, m: usize) {
         let Some(member) = self.members.get_mut(m).filter(|member| member.node_gone.is_some()) else {
             return;

@@ -1,8 +1,9 @@
-//! Members start on each other's volumes, because two claims were mixed up by hand or by a restore.
+//! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
-//! A member's identity is its volume's incarnation and its pod's name, so the record names neither of the two new
-//! pairs. Their seals count for no electorate, and nobody relies on either volume (§2). Nothing may be lost, and the
-//! cluster recovers when the leader has added the two members anew, or when the volumes are swapped back.
+//! A member's identity is its pod's name and its volume's incarnation, so the record names neither of the two
+//! new pairs. Their seals count for no electorate, and no commit depends on either volume (§2). Nothing may
+//! be lost, and the cluster must recover once the leader has added the two members again or the volumes are
+//! swapped back.
 
 use ha::MemberId;
 
@@ -23,9 +24,9 @@ impl World {
         }
     }
 
-    /// A human reads the record and decides. If it names the old pairs of member and volume, the volumes are
-    /// exchanged again. If the leader has added both members anew, they stay. While it does that, and while
-    /// there is no record, the human waits. If nobody leads any more, an election may need the old pairs.
+    /// Models a human who repairs the mix-up. If the record names the old pairs of member and volume, the
+    /// volumes are swapped back. If it names only the new pairs, they stay. The human waits while the record
+    /// is missing, or while a serving leader is still changing from the old pairs to the new ones.
     pub(super) fn sort_out_volumes(&mut self) {
         let Some((one, other)) = self.mixed_up else { return };
         let record = &self.api.record;
@@ -46,7 +47,7 @@ impl World {
             return;
         }
         self.mixed_up = None;
-        // An election needs an old pair and a new one, so the human must do more by hand.
+        // An election would need both an old and a new pair, which takes more manual work than is modeled.
         self.lost_leader |= before && anew;
         if before {
             self.swap_volumes(one, other);

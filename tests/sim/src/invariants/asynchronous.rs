@@ -1,24 +1,24 @@
-//! Judges what an asynchronous failover lost, from the logs themselves (§1.2).
+//! Checks how much an asynchronous failover lost, by comparing the logs (§1.2).
 //!
-//! A2: a winner lacks at most `maxLag` of what the old leader had written by the record. A3: a planned
-//! switchover loses nothing while somebody who holds everything may still come.
+//! A winner lacks at most `maxLag` of what the record says that the old leader wrote (A2). A switchover loses
+//! nothing while a member with the complete log may still win (A3).
 
 use ha::{Handover, Record};
 
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in records: either two seconds of writes, which affects elections, or so large that it never
-/// does.
+/// `maxLag` for this seed, in records: either two seconds of writes, which affects elections, or so large
+/// that it never does.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
 /// How many records may be written between two announcements.
-const HEARD: u64 = 20;
-/// A successor that lacks something waits for ten seconds, by its own clock, from when it learns of the
-/// switchover.
-const PLANNED: u64 = 8 * SECOND;
+const RECORDS_PER_HEARTBEAT: u64 = 20;
+/// How long a switchover must lose nothing. An incomplete successor waits ten seconds from when it learns of
+/// the switchover, but its clock may run fast.
+const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
     /// Remembers when a switchover was announced.
@@ -26,13 +26,13 @@ impl World {
         self.oracle.planned_at = handover.map(|_| self.now);
     }
 
-    /// Whether every remaining copy lacks more than `maxLag`, so that nobody may win.
+    /// Whether every remaining copy lacks more than `maxLag`, so that no member may win.
     pub(crate) fn lost_too_much(&self) -> bool {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // The others have also heard of what the leader wrote after its last renewal.
-        let written = (self.oracle.acknowledged_to as u64 + HEARD).max(written.0);
+        // The standbys have also heard of what the leader wrote after its last renewal.
+        let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
         written.saturating_sub(longest) > self.settings.max_lag_bytes
@@ -43,14 +43,14 @@ impl World {
         let (Some(_), Some(written), Some(leader)) = (old.lease_millis, old.written, &old.leader) else {
             return;
         };
-        let Some(winner) = self.members.get(m).and_then(|member| member.data.as_ref()) else { return };
-        // Two processes of one volume may run. The old leader is the one whose log the winner's continues. The
-        // volume may have another member's name by now.
+        let Some(winner) = self.data(m) else { return };
+        // Two processes of one volume may run. The old leader is the one whose log the winner's continues.
+        // The volume may have another member's name by now.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };
         let lacks = written.0.saturating_sub(held as u64);
-        let planned = self.oracle.planned_at.is_some_and(|at| self.now.saturating_sub(at) < PLANNED);
+        let planned = self.oracle.planned_at.is_some_and(|at| self.now.saturating_sub(at) < LOSSLESS_WINDOW);
         if lacks > self.settings.max_lag_bytes {
             self.report_violation(format!("A2: pg-{m} leads without {lacks} records of {written}"));
         } else if old.handover.is_some() && planned && held < all {

@@ -1,28 +1,30 @@
-//! A primary that nobody can confirm stops itself (I14).
+//! Checks that a primary that cannot be confirmed stops itself (I14).
 //!
-//! Judged from the network and the promises, not from what the primary heard. It has no authority while neither
-//! the API server nor w unsealed members can answer it. They need not answer at the same moment, because a
-//! member that is not sealed now was not sealed before. The primary may be wrong for `fence`, by its clock.
+//! The check uses the state of the network and the promises, not what the primary heard. A primary has no
+//! authority while neither the API server nor w unsealed members can answer it. The members need not answer
+//! at the same moment, because a member that is unsealed now was also unsealed earlier. The primary may
+//! continue without authority for `fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha::{DurabilityMode, Electorate, Epoch, Gate, Incarnation, Names};
+use ha::{DurabilityMode, Electorate, Epoch, Incarnation, Names};
 
 use crate::dice::SECOND;
 use crate::member::Member;
 use crate::world::World;
 
-/// Volumes, and how many of them must confirm.
+/// For each electorate, its volumes and how many of them must confirm.
 type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 
-/// When a running primary could last be confirmed, and by whom.
+/// When a running primary could last have been confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
-    /// The lives of its agent and of its PostgreSQL.
+    /// The lives of the primary's agent and PostgreSQL.
     lives: (u64, u64),
-    /// By the API server or enough members, or because it needed nobody.
+    /// The last time that the API server or enough members could confirm it, or that it needed no
+    /// confirmation.
     at: u64,
-    /// By each other volume.
+    /// The last time that each other volume could confirm it.
     by: BTreeMap<Incarnation, u64>,
 }
 
@@ -31,11 +33,11 @@ impl World {
     pub(super) fn check_cut_off_primaries(&mut self) {
         let now = self.now;
         let fence = u64::try_from(self.settings.fence.as_nanos()).unwrap_or(u64::MAX);
-        // Clocks may run a tenth slow, and what is decided takes a moment.
+        // Allow for a clock that runs 10 % slow, and for the delay until a decision takes effect.
         let most = fence + fence / 8 + SECOND / 2;
         for m in 0..self.members.len() {
-            // A primary with a closed gate serves nobody, and its recovery may take long.
-            let open = |member: &&Member| member.primary().is_some_and(|primary| primary.gate == Gate::Open);
+            // A primary with a closed gate serves no client, and its recovery may take long.
+            let open = |member: &&Member| member.has_open_gate();
             let lives = self.members.get(m).filter(open);
             let Some(lives) = lives.and_then(|member| Some((member.agent_life()?, member.pg_life()?))) else {
                 self.oracle.confirmed.remove(&m);
@@ -59,7 +61,8 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move the time back: an earlier confirmation still proves that nobody else led until then.
+                    // Never move the time back: an earlier confirmation still proves that no other member led
+                    // until then.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(
@@ -72,17 +75,18 @@ impl World {
         }
     }
 
-    /// This primary's epoch, and who could confirm it, by its names and by its record. None: the API server
-    /// can, it needs nobody, or it cannot act now.
+    /// This primary's epoch, and the electorates that could confirm it according to its names and its record.
+    /// `None` if the check does not apply: the API server is reachable, the primary needs no confirmation or
+    /// uses a lease, or its agent is frozen or busy.
     fn electorates_of(&self, m: usize) -> Option<(Epoch, Confirming)> {
         let member = self.members.get(m)?;
-        let agent = member.pod.as_ref()?.agent.as_ref()?;
+        let agent = member.agent()?;
         let (primary, known) = (member.primary()?, agent.known.as_ref()?);
-        // If somebody has restored an older record, the agent uses the one in its promise.
+        // If an older record was restored, the agent uses the newer one in its promise.
         let kept = member.promise.last_record.as_ref().filter(|kept| known.record.is_older_than(kept));
         let record = kept.unwrap_or(&known.record);
         let stands = member.agent_frozen.max(member.pg_frozen) > self.now || agent.busy.is_some();
-        let answered = self.net.api.get(m).copied().unwrap_or(false) && !self.api.down;
+        let answered = self.net.reaches_api(m) && !self.api.down;
         let leased = self.settings.mode == DurabilityMode::Async || record.lease_millis.is_some();
         if stands || answered || leased {
             return None;

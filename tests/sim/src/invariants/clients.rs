@@ -1,9 +1,10 @@
-//! What clients were told, judged by their own notes (S1, S3).
+//! Checks the final log against the clients' own list of acknowledged commits (S1, S3).
 //!
-//! This is independent of the list of records that the other invariants use, so that an error there would show.
-//! Clients write down what was acknowledged, and when. In the end the recorded leader has all of it, and a
-//! commit that was acknowledged before another one was written comes before it. More is not promised: a primary
-//! that hung may acknowledge a commit late, after its successor has acknowledged later ones.
+//! This check is independent of `Oracle::relied_on`, so it would expose a bug in that list. Clients note
+//! which commits were acknowledged, and when. In the end the recorded leader must have all of them, and a
+//! commit that was acknowledged before another one was written must come first in the log. No stronger order
+//! is promised, because a primary that hung may acknowledge a commit after its successor has acknowledged
+//! later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +12,22 @@ use ha::DurabilityMode;
 
 use crate::world::World;
 
-/// Acknowledged records, each with the newest record that existed then. Ids grow with time.
+/// Maps the id of each acknowledged WAL record to the newest id at that time. Ids grow with time.
 #[derive(Debug, Default)]
-pub(super) struct Notes(BTreeMap<u64, u64>);
+pub(super) struct ClientNotes(BTreeMap<u64, u64>);
 
-impl Notes {
-    /// Notes that this record was acknowledged, when no record above `newest` was written yet.
+impl ClientNotes {
     pub(super) fn acknowledged(&mut self, record: u64, newest: u64) {
         self.0.entry(record).or_insert(newest);
     }
 
-    /// A human gave up commits. Only these are still claimed.
+    /// Forgets the commits that a forced promotion lost, which are those not in `relied_on`.
     pub(super) fn keep(&mut self, relied_on: &[u64]) {
         let kept: BTreeSet<u64> = relied_on.iter().copied().collect();
         self.0.retain(|record, _| kept.contains(record));
     }
 
-    /// What is wrong with this log, by these notes.
+    /// Describes how this log violates S1 or S3, if it does.
     fn contradiction(&self, log: &[u64]) -> Option<String> {
         let there: BTreeSet<u64> = log.iter().copied().collect();
         let missing = self.0.keys().filter(|record| !there.contains(record)).count();
@@ -48,8 +48,8 @@ impl Notes {
 }
 
 impl World {
-    /// What the recorded leader lacks of what was acknowledged in quorum mode, or has in a wrong order.
-    pub(crate) fn wrong_by_clients(&self) -> Option<String> {
+    /// Describes a commit that the recorded leader lacks or has in the wrong order. Quorum mode only.
+    pub(crate) fn client_violation(&self) -> Option<String> {
         let leader = self.leader().and_then(|m| self.members.get(m)?.data.as_ref());
         let data = leader.filter(|_| self.settings.mode == DurabilityMode::Quorum)?;
         let log: Vec<u64> = data.wal.records.iter().map(|record| record.id).collect();
@@ -61,8 +61,8 @@ impl World {
 mod tests {
     use super::*;
 
-    fn notes(acknowledged: &[(u64, u64)]) -> Notes {
-        let mut notes = Notes::default();
+    fn notes(acknowledged: &[(u64, u64)]) -> ClientNotes {
+        let mut notes = ClientNotes::default();
         for (record, newest) in acknowledged {
             notes.acknowledged(*record, *newest);
         }
@@ -77,10 +77,10 @@ mod tests {
 
     #[test]
     fn s3_a_commit_before_one_that_was_acknowledged_first_is_out_of_order() {
-        // Record 2 was acknowledged before 3 was written, whoever wrote that.
+        // Record 2 was acknowledged before record 3 was written.
         let wrong = notes(&[(2, 2), (3, 3)]).contradiction(&[1, 3, 2]).expect("3 came first");
         assert!(wrong.starts_with("S3: record 2 comes after 3"), "{wrong}");
-        // The same when nobody was told of the later one.
+        // The order is also wrong if record 3 was never acknowledged.
         assert!(notes(&[(2, 2)]).contradiction(&[1, 3, 2]).is_some());
     }
 

@@ -1,17 +1,18 @@
-//! Electorates change only jointly, and old ones stay as long as they are needed (I8, I9). Only then may copies
-//! be risked (I12).
+//! Checks that a new electorate is added beside the old ones, that old ones stay as long as they are needed
+//! (I8, I9), and that no member rewinds before then (I12).
 //!
-//! Judged when a swap takes effect and when a rewind begins, from the records and the volumes.
+//! The checks run when a swap takes effect and when a rewind begins.
 
 use std::collections::BTreeSet;
 
 use ha::{Electorate, Incarnation, MemberId, Names, Purpose, Record, Upstream, WhenShort};
 
-use crate::wal::Rec;
+use crate::member::Member;
+use crate::wal::WalRecord;
 use crate::world::World;
 
 impl World {
-    /// Whether an electorate of the record has these names.
+    /// Whether these `synchronous_standby_names` match an electorate of the record.
     pub(super) fn is_recorded(&self, names: &Names) -> bool {
         self.newest().electorates.iter().any(|electorate| match names {
             Names::Alone => electorate.members.is_empty(),
@@ -24,10 +25,10 @@ impl World {
         })
     }
 
-    /// How many of these members have flushed this record. One that lost its volume since it answered cannot be
-    /// asked, so it counts.
-    pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: Rec) -> usize {
-        let has = |member: &crate::member::Member| {
+    /// How many of these members have flushed this WAL record. A member whose volume was lost since then
+    /// cannot be checked, so it counts.
+    pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: WalRecord) -> usize {
+        let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
         };
         let real = || self.members.iter().filter(|member| !member.zombie);
@@ -36,14 +37,14 @@ impl World {
         holders.count() + members.difference(&living).count()
     }
 
-    /// Judges a change of the electorates: one is added beside the others, and all old ones leave at once, when
-    /// the newest holds everything (I8, I9).
+    /// Judges a change of the electorates: one is added beside the others, and all old ones leave at once,
+    /// when the newest holds everything (I8, I9).
     pub(super) fn judge_joint_change(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let left: Vec<&Electorate> =
             old.electorates.iter().filter(|one| !new.electorates.contains(one)).collect();
         match purpose {
             Purpose::CommitEpoch | Purpose::Narrow => self.judge_narrowing(m, purpose, old, new),
-            // No electorate is needed for what a human gave up.
+            // A forced promotion gives up the old electorates, and a bootstrap has none.
             Purpose::Force | Purpose::Bootstrap => {}
             Purpose::Win | Purpose::LeadOn if !left.is_empty() => self.report_violation(format!(
                 "I8: pg-{m} drops {} electorates before its epoch {} is committed",
@@ -60,16 +61,15 @@ impl World {
         }
     }
 
-    /// Judges that the remaining electorate has flushed the first record of the epoch and everything that
-    /// somebody relies on (I8).
+    /// Checks that the remaining electorate has flushed the first WAL record of the epoch and everything that
+    /// clients rely on (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {
             self.report_violation(format!("I9: pg-{m} narrows to another electorate than the newest"));
             return;
         }
-        let Some(wal) = self.members.get(m).and_then(|member| member.data.as_ref()).map(|data| &data.wal)
-        else {
+        let Some(wal) = self.data(m).map(|data| &data.wal) else {
             return;
         };
         let members = newest.members.iter().map(|id: &MemberId| id.incarnation).collect();
@@ -90,9 +90,10 @@ impl World {
         }
     }
 
-    /// Judges a rewind: the leader's epoch must be committed, because a rewind that dies half-way costs a copy
-    /// (I12). Under `block`, members may rewind earlier, after a while, when the epoch cannot be committed
-    /// without them. That they take turns is tested in `ha`: two that do not hear each other may begin at once.
+    /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
+    /// destroys a copy (I12). Under `block`, members may rewind earlier, after a delay, if the epoch cannot
+    /// be committed without them. Only the tests in `ha` check that they rewind one at a time, because two
+    /// members that do not hear each other may begin at once.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {
@@ -100,7 +101,7 @@ impl World {
         }
         let blocks = self.members.iter().any(|member| member.settings.when_short == WhenShort::Block);
         let patience = u64::try_from(self.settings.shrink_after.as_nanos()).unwrap_or(u64::MAX);
-        // Clocks may run a tenth fast.
+        // Allow for a clock that runs 10 % fast.
         let stuck = self.now.saturating_sub(began) > patience / 10 * 8;
         if !(blocks && stuck) {
             self.report_violation(format!(

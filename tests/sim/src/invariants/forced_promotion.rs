@@ -1,4 +1,4 @@
-//! Promotions that a human forced, and what was given up by them (F1).
+//! Checks forced promotions, and tracks the commits that they lose (F1).
 
 use ha::{Forced, Record};
 
@@ -6,28 +6,27 @@ use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Remembers what a human asked for.
     pub(crate) fn note_forced_request(&mut self, forced: Forced) {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether this life last led before the newest forced term. The human gave up whatever it still
-    /// acknowledges or shows.
+    /// Whether this life last led before the newest forced promotion. Whatever it still acknowledges or shows
+    /// counts as given up by the human.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
-        let boot = self.members.get(m).and_then(|member| member.pod.as_ref()).map(|pod| pod.boot);
+        let boot = self.boot(m);
         boot.and_then(|boot| self.oracle.led.get(&boot)).is_none_or(|led| *led < forced)
     }
 
-    /// Whether this life does not know of the forced promotion yet. Its standbys were not sealed, so nothing
-    /// stops it before it reads the record.
-    pub(super) fn knows_of_no_force(&self, m: usize) -> bool {
-        let known = |member: &Member| Some(member.pod.as_ref()?.agent.as_ref()?.known.as_ref()?.record.epoch);
+    /// Whether this life has not learned of the forced promotion yet. Its standbys were not sealed, so
+    /// nothing stops it until it reads the record.
+    pub(super) fn is_unaware_of_force(&self, m: usize) -> bool {
+        let known = |member: &Member| Some(member.known_record()?.epoch);
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
-    /// Judges a forced win: it happens once, by the member and after the epoch that the human named (F1).
-    /// Records that this member lacks are given up. All others still count.
+    /// Checks that a forced win happens once, by the member and after the epoch that the human named (F1).
+    /// WAL records that this member lacks are given up, and all others must still survive.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

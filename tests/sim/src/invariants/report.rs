@@ -1,13 +1,12 @@
-//! What a member announces of itself is true: its seal (I2), and that it is one volume (I10).
-//!
-//! Judged when it announces it, from its disk and its streams.
+//! Checks that a member's seal report is true (I2), and that its incarnation belongs to one volume (I10).
 
 use ha::SealReport;
 
 use crate::world::World;
 
 impl World {
-    /// Judges a seal report: the seal is on disk, no stream is left, and this is the end of the log (I2).
+    /// Checks that the reported seal is on disk, no stream is left, and the position is the end of the log
+    /// (I2).
     pub(crate) fn judge_reported(&mut self, m: usize, report: &SealReport) {
         let Some(member) = self.members.get(m) else { return };
         // The directory may have been wiped since the report was made; then there is nothing to compare.
@@ -31,7 +30,8 @@ impl World {
         ));
     }
 
-    /// Checks that no two volumes have the same incarnation, which names, slots and roles contain (I10).
+    /// Checks that no two volumes share an incarnation, from which slots, roles and application names derive
+    /// (I10).
     pub(super) fn check_volumes(&mut self) {
         let mut twice = None;
         for member in self.members.iter().filter(|member| !member.zombie) {

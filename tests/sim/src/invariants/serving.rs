@@ -1,16 +1,17 @@
-//! Checks that a primary serves clients only after its commits wait for the standbys in the record, and after enough
-//! of them hold the first WAL record of its epoch. Otherwise a failover could lose acknowledged commits (I7, I13).
+//! Checks that a primary serves clients only after its commits wait for the standbys in the record, and after
+//! enough of them hold the first WAL record of its epoch. Otherwise a failover could lose acknowledged
+//! commits (I7, I13).
 //!
-//! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the state of
-//! PostgreSQL and the disks, because the agent's own view may be wrong.
+//! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the
+//! state of PostgreSQL and the disks, because the agent's own view may be wrong.
 
 use ha::{DurabilityMode, Names};
 
 use crate::world::World;
 
 impl World {
-    /// Checks that new `synchronous_standby_names` match an electorate in the record, because an election asks only
-    /// the recorded standbys. The names may be empty only if such an electorate is empty (I7, I9).
+    /// Checks that new `synchronous_standby_names` match an electorate in the record, because an election
+    /// asks only the recorded standbys. The names may be empty only if such an electorate is empty (I7, I9).
     pub(crate) fn judge_named(&mut self, m: usize, names: &Names) {
         if !self.names_life_of(m) || self.is_forced_out(m) {
             return;
@@ -33,7 +34,8 @@ impl World {
     /// - Enough standbys for a commit have flushed the first WAL record that this primary wrote (I13).
     /// - The leader has read the next transaction id (I13).
     ///
-    /// During a change the record has two electorates. Either one is enough, because an election must hear both.
+    /// During a change the record has two electorates. Either one is enough, because an election must hear
+    /// both.
     pub(super) fn judge_gate(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Async {
             return;

@@ -1,16 +1,16 @@
-//! Conditions that a scenario waits for or checks.
+//! The conditions that a scenario waits for or checks.
 //!
-//! A condition that does not hold is an error, even when transcripts are written anew, so that no scenario
-//! loses its purpose unnoticed. An unknown word is an error, too, because its negation would always hold.
+//! A failed condition is an error even when the transcripts are regenerated, so that no scenario silently
+//! stops testing what it was written for. An unknown condition is an error, too, because its negation would
+//! always hold.
 
 use anyhow::Context;
 use ha::{Gate, MemberName, Names};
 
 use crate::dice::SECOND;
-use crate::member::{LongAct, Member, State};
+use crate::member::{LongAct, Member, PostgresState};
 use crate::world::World;
 
-/// Whether the condition holds now.
 #[allow(clippy::too_many_lines, reason = "one arm per condition")]
 pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
     let any = |name: &str, is: &dyn Fn(&Member) -> bool| {
@@ -19,9 +19,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
     let record = &world.api.record;
     Ok(match words {
         ["not", rest @ ..] => !holds(world, rest)?,
-        ["open", name] => any(name, &|member| {
-            !member.zombie && member.primary().is_some_and(|primary| primary.gate == Gate::Open)
-        }),
+        ["open", name] => any(name, &|member| !member.zombie && member.has_open_gate()),
         ["closed", name] => {
             any(name, &|member| member.primary().is_some_and(|primary| primary.gate == Gate::Closed))
         }
@@ -29,13 +27,13 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
             any(name, &|member| member.standby().is_some_and(|standby| standby.conn.is_some()))
         }
         ["follows", name, upstream] => {
-            let follows = real(world, name)?.standby().and_then(|standby| standby.conn);
+            let follows = find_member(world, name)?.standby().and_then(|standby| standby.conn);
             let from = follows.and_then(|conn| world.conns.get(&conn)).map(|conn| conn.primary);
             from.and_then(|from| world.members.get(from)).is_some_and(|from| from.name.0 == *upstream)
         }
         ["sealed", name] => any(name, &|member| member.promise.sealed_below > record.epoch),
         ["suspects", name] => {
-            let agent = real(world, name)?.pod.as_ref().and_then(|pod| pod.agent.as_ref());
+            let agent = find_member(world, name)?.agent();
             agent.is_some_and(|agent| agent.decision.suspects.is_some())
         }
         ["leader", name] => record.leader.as_ref().is_some_and(|leader| leader.name.0 == *name),
@@ -56,11 +54,11 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         }
         ["electorates", count] => record.electorates.len().to_string() == *count,
         ["counts", name] => {
-            let id = real(world, name)?.id();
+            let id = find_member(world, name)?.id();
             record.electorates.iter().any(|electorate| electorate.members.contains(&id))
         }
         ["names", name, acks, "of", members @ ..] => {
-            let named = members.iter().map(|name| Ok(real(world, name)?.promise.incarnation));
+            let named = members.iter().map(|name| Ok(find_member(world, name)?.promise.incarnation));
             let named = named.collect::<anyhow::Result<_>>()?;
             let wanted = Names::Quorum { members: named, acks: acks.parse()? };
             any(name, &|member| {
@@ -70,7 +68,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
             })
         }
         ["route", name] => {
-            let boot = real(world, name)?.pod.as_ref().map(|pod| pod.boot);
+            let boot = find_member(world, name)?.pod.as_ref().map(|pod| pod.boot);
             boot.is_some() && world.api.route.map(|(_, boot)| boot) == boot
         }
         ["promoting", name] => {
@@ -80,31 +78,33 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
             any(name, &|member| member.primary().is_some_and(|primary| !primary.waiting.is_empty()))
         }
         ["out-of-recovery", name] => any(name, &|member| member.primary().is_some()),
-        ["down", name] => real(world, name)?.pod.as_ref().is_some_and(|pod| matches!(pod.state, State::Down)),
-        ["away", name] => real(world, name)?.pod.is_none(),
+        ["down", name] => {
+            find_member(world, name)?.pod.as_ref().is_some_and(|pod| matches!(pod.state, PostgresState::Down))
+        }
+        ["away", name] => find_member(world, name)?.pod.is_none(),
         ["rewinding", name] => {
-            real(world, name)?.promise.rewinding || busy(world, name)? == Some(LongAct::Rewind)
+            find_member(world, name)?.promise.rewinding || busy(world, name)? == Some(LongAct::Rewind)
         }
         ["cloning", name] => busy(world, name)? == Some(LongAct::Clone),
         ["acknowledged"] => world.now.saturating_sub(world.oracle.acknowledged_at) <= SECOND,
         // This member acknowledged the most recent commit.
         ["acknowledges", name] => {
             let last = world.oracle.acknowledged_on.and_then(|m| world.members.get(m));
-            last.map(|member| &member.name) == Some(&real(world, name)?.name)
+            last.map(|member| &member.name) == Some(&find_member(world, name)?.name)
         }
         // The recorded leader has every acknowledged commit, in a valid order.
-        ["kept"] => world.wrong_by_clients().is_none(),
-        // Its log is the beginning of the other's, and shorter.
+        ["kept"] => world.client_violation().is_none(),
+        // The first member's log is a proper prefix of the other's.
         ["behind", name, other] => {
             let (ends, others, common) = logs(world, name, other)?;
             common == ends && ends < others
         }
-        // Its log holds something that the other's does not.
+        // The first member's log holds WAL that the other's lacks.
         ["ahead", name, other] => {
             let (ends, _, common) = logs(world, name, other)?;
             common < ends
         }
-        // Its log is longer than the other's, whatever the content.
+        // The first member's log is longer, whatever its content.
         ["longer", name, other] => {
             let (ends, others, _) = logs(world, name, other)?;
             ends > others
@@ -114,7 +114,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
 }
 
 /// The member of this name, ignoring zombies.
-fn real<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
+fn find_member<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
     let name = MemberName(name.to_owned());
     world
         .members
@@ -123,15 +123,14 @@ fn real<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
         .with_context(|| format!("no member {}", name.0))
 }
 
-/// The long act of its agent.
 fn busy(world: &World, name: &str) -> anyhow::Result<Option<LongAct>> {
-    let agent = real(world, name)?.pod.as_ref().and_then(|pod| pod.agent.as_ref());
+    let agent = find_member(world, name)?.agent();
     Ok(agent.and_then(|agent| agent.busy))
 }
 
-/// The ends of two logs, and how much they have in common.
+/// The ends of two logs, and the length of their common prefix.
 fn logs(world: &World, name: &str, other: &str) -> anyhow::Result<(usize, usize, usize)> {
-    let (Some(one), Some(other)) = (&real(world, name)?.data, &real(world, other)?.data) else {
+    let (Some(one), Some(other)) = (&find_member(world, name)?.data, &find_member(world, other)?.data) else {
         return Ok((0, 0, 0));
     };
     Ok((one.wal.end(), other.wal.end(), one.wal.common(&other.wal)))
