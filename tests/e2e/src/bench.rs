@@ -1,9 +1,9 @@
 //! Measures for each fault how long clients cannot write when the primary fails, and reports percentiles.
 //!
-//! A repetition fails when the epoch did not change as expected, when the cluster did not recover fully by itself, or
-//! when acknowledged rows were lost. The failure is recorded, and the series goes on. Each repetition is appended to a
-//! file as one line of JSON, so that a long series can be measured in parts: what the file has already is not measured
-//! again. Table, page and pictures are made from these lines alone.
+//! A repetition fails if the epoch did not change as expected, the cluster did not recover fully by itself,
+//! or acknowledged rows were lost. The failure is recorded, and the series continues. Each repetition is
+//! appended to a file as one line of JSON. Repetitions in the file are not measured again, so a long series
+//! can be run in parts. The report and its pictures are made from that file alone.
 
 mod isolated;
 mod line;
@@ -36,73 +36,68 @@ use serde_json::{Value, json};
 
 use crate::faults::Fault;
 use crate::wait;
-use crate::world::World;
-use load::Load;
+use crate::world::E2eWorld;
+use load::BackgroundLoad;
 use patroni::{Fastest, Patroni, Recommended};
 use system::Matriarch;
 
-/// Timeout for the deletion of a cluster.
-const LEAVES: Duration = Duration::from_secs(120);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is to be measured.
+/// Options of the failover benchmark.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
     /// The faults to inject. Defaults to all except the clock faults, which need
     /// `--settings '{"spec":{"image":"rig.test/pg-clock:17"}}'`.
     #[arg(long, value_delimiter = ',', value_enum)]
     faults: Vec<Fault>,
-    /// A second fault for the current leader. It is injected once the first fault has caused a new term, or after one
-    /// second if no new term is expected.
+    /// A second fault for the current leader. It is injected once the first fault has caused a new term, or
+    /// after one second if no new term is expected.
     #[arg(long, value_enum)]
     then: Option<Fault>,
-    /// How many repetitions of each, counting those in the file.
+    /// The number of repetitions of each fault, including those that are already in the file.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     reps: u32,
     /// Which systems to measure.
-    #[arg(long, value_enum, default_value_t = Peer::Matriarch)]
-    peer: Peer,
-    /// A change of the smallest manifest, as a merge patch in JSON, such as `{"spec":{"failover":{"detection":"1s"}}}`.
+    #[arg(long, value_enum, default_value_t = MeasuredSystems::Matriarch)]
+    peer: MeasuredSystems,
+    /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`.
     #[arg(long, default_value = "{}")]
     settings: String,
-    /// Changes an unrelated EndpointSlice every 500 ms meanwhile.
+    /// Changes an unrelated EndpointSlice every 500 ms during the measurement.
     #[arg(long)]
     slice_changes: bool,
-    /// Adds transfers and list appends, which detect more anomalies than single rows, and observes every member
-    /// continuously.
+    /// Adds transfers and list appends, which detect more anomalies than single rows, and observes every
+    /// member continuously.
     #[arg(long)]
     more_clients: bool,
     /// Background load on the system.
     #[arg(long, value_enum)]
-    under: Option<Load>,
+    under: Option<BackgroundLoad>,
     /// The duration in seconds of faults that must cause no failover, such as an outage of the API server.
     #[arg(long, default_value = "60", value_parser = seconds)]
     away: Duration,
     /// Ends every fault after this many seconds, even if it has had no effect yet.
     #[arg(long, value_parser = seconds, conflicts_with = "then")]
     lasts: Option<Duration>,
-    /// Where the JSON lines are appended. The report and its pictures go beside it.
+    /// The file to which the JSON lines are appended. The report and its pictures are written beside it.
     #[arg(long, default_value = "target/bench/failover.jsonl")]
     out: PathBuf,
-    /// Measures nothing: only makes and prints the report of what is in the file.
+    /// Only writes and prints the report for the results in the file, without measuring.
     #[arg(long)]
-    table: bool,
+    pub(crate) table: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Peer {
+enum MeasuredSystems {
     /// Matriarch alone.
     Matriarch,
-    /// Matriarch, then Patroni with its recommended and with its fastest legal settings, in the same rig and run.
+    /// Matriarch, then Patroni with its recommended and with its fastest legal settings, in the same rig and
+    /// run.
     Patroni,
 }
 
-/// Whether the arguments ask only for the report of earlier results, which needs no cluster.
-pub(crate) fn needs_no_cluster(arguments: &Arguments) -> bool {
-    arguments.table
-}
-
-/// Measures what the file lacks, then prints the report.
-pub(crate) async fn run(world: &World, arguments: &Arguments) -> Result<()> {
+/// Measures the repetitions that are missing in the file, then prints the report.
+pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     let settings: Value = serde_json::from_str(&arguments.settings).context("--settings is no JSON")?;
     ensure!(settings.is_object(), "--settings must be a JSON object");
     let faults = if arguments.faults.is_empty() {
@@ -111,13 +106,13 @@ pub(crate) async fn run(world: &World, arguments: &Arguments) -> Result<()> {
         arguments.faults.clone()
     };
     if let Some(then) = arguments.then {
-        ensure!(!then.takes_its_node(), "--then {} may take the clients' node along", then.name());
+        ensure!(!then.affects_whole_node(), "--then {} may take the clients' node along", then.name());
         ensure!(then != Fault::Switchover, "a planned switchover is no second fault");
         ensure!(!then.without_operator(), "--then {} is made while the operator is down", then.name());
     }
     ensure_no_other_cluster(world).await?;
     Box::pin(series::measure::<Matriarch>(world, &faults, &settings, arguments)).await?;
-    if arguments.peer == Peer::Patroni {
+    if arguments.peer == MeasuredSystems::Patroni {
         // `--settings` patches our manifest and does not apply to Patroni.
         let none = json!({});
         Box::pin(series::measure::<Patroni<Recommended>>(world, &faults, &none, arguments)).await?;
@@ -126,11 +121,11 @@ pub(crate) async fn run(world: &World, arguments: &Arguments) -> Result<()> {
     print_report(arguments)
 }
 
-/// Fails when there is another cluster. On the same nodes it would meet the same faults, use the processor when it is
-/// needed most, and delay the change of the route (K4). Waits for clusters that are being deleted.
-async fn ensure_no_other_cluster(world: &World) -> Result<()> {
+/// Fails if another PostgresCluster exists. It would be hit by the same faults, compete for the CPU during
+/// the failover, and delay kube-proxy's update of the route (K4). Waits for clusters that are being deleted.
+async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
     let clusters = Api::<PostgresCluster>::all(world.client.clone());
-    let (others, _) = wait::until("clusters that are being deleted are gone", LEAVES, async || {
+    let others = wait::until("clusters that are being deleted are gone", DELETION_TIMEOUT, async || {
         let clusters = clusters.list(&ListParams::default()).await.context("list the clusters")?;
         let named =
             |it: &PostgresCluster| format!("{}/{}", it.namespace().unwrap_or_default(), it.name_any());
@@ -145,18 +140,15 @@ async fn ensure_no_other_cluster(world: &World) -> Result<()> {
 
 /// Prints the report of the whole file, and writes it with the pictures beside that file.
 pub(crate) fn print_report(arguments: &Arguments) -> Result<()> {
-    let found = line::read(&arguments.out)?;
-    for warning in &found.warnings {
-        eprintln!("warning: {warning}");
-    }
-    let mut report = page::page(&found.lines);
+    let lines = line::read_and_warn(&arguments.out)?;
+    let mut report = page::page(&lines);
     match writeln!(std::io::stdout(), "{report}") {
         // The reader, such as `head`, closed the pipe.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
         other => other.context("print the report")?,
     }
     let pictures = arguments.out.with_extension("pictures");
-    for name in picture::write(&found.lines, &pictures)? {
+    for name in picture::write(&lines, &pictures)? {
         let directory = pictures.file_name().unwrap_or_default().display();
         let _ = write!(report, "\n![]({directory}/{name})\n");
     }
@@ -176,8 +168,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_that_must_change_nothing_lasts_as_long_as_lines_take_it_to() {
+    fn the_default_of_away_is_the_one_that_result_lines_assume() {
         let arguments = Arguments::parse_from(["failover"]);
-        assert_eq!(arguments.away, Duration::from_secs(line::AWAY));
+        assert_eq!(arguments.away, Duration::from_secs(line::DEFAULT_AWAY_S));
     }
 }

@@ -7,62 +7,63 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::PostParams;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, HANG_LIMIT, report_duration};
 use crate::wait;
-use crate::world::World;
+use crate::world::{E2eWorld, now};
 pub(crate) use verdict::{Judgement, Verdict, gaps, list};
 
 const PORT: u16 = 8080;
 /// Timeout from the creation of the pod to its first acknowledged writes.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for writes to resume after a fault. Only a client that hangs takes this long.
-pub(crate) const RESUME: Duration = Duration::from_secs(120);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the client to compare many rows with the database.
-const JUDGED: Duration = Duration::from_secs(60);
-/// The interval between fresh connections. It limits the precision of measured gaps, but two cores can sustain it.
-const FRESH: &str = "50ms";
-/// How many fresh connections may be open at once: two seconds of connections that hang, so that new ones need not wait
-/// for them.
+const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between fresh connections. It limits the precision of measured gaps, but two cores cannot
+/// sustain much more.
+const FRESH_INTERVAL: &str = "50ms";
+/// How many fresh connections may be open at once. This covers two seconds of hanging connections, so that
+/// new attempts need not wait for them.
 const FRESH_AT_ONCE: &str = "40";
-/// How often the kept connection writes.
-const KEPT: &str = "5ms";
-/// How often transfers, appends and deletions run: rarely, since the gaps of single rows are measured.
-const COMPOUND: &str = "50ms";
+/// The interval between writes on the kept (long-lived) connection.
+const KEPT_INTERVAL: &str = "5ms";
+/// The interval between transfers, appends and deletions. They run rarely, because gaps are measured on
+/// single rows.
+const COMPOUND_INTERVAL: &str = "50ms";
 
 /// What a PostgreSQL server reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct ServerState {
-    /// Its address.
     pub(crate) server: Option<String>,
     pub(crate) in_recovery: bool,
-    /// When its postmaster started.
+    /// The start time of the postmaster.
     pub(crate) started: String,
     pub(crate) version: String,
     pub(crate) work_mem: String,
 }
 
 #[derive(Debug, Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent wishes, not a state")]
+#[expect(clippy::struct_excessive_bools, reason = "independent options, not a state")]
 pub(crate) struct ClientOptions {
-    /// Write through this host instead of `pgwrite`.
+    /// The host to write through instead of `pgwrite`.
     pub(crate) host: Option<String>,
-    /// Read through this host too.
+    /// A host that an additional reader connects to.
     pub(crate) read_host: Option<String>,
     pub(crate) node: Option<String>,
-    /// Only a kept connection, no fresh ones.
+    /// Uses one long-lived connection and opens no fresh ones.
     pub(crate) only_kept: bool,
-    /// Transfers between accounts, appends to lists and deletions as well.
+    /// Adds transfers between accounts, appends to lists and deletions to the inserts of single rows.
     pub(crate) all_workloads: bool,
-    /// Restarts the client with its node and keeps its logs. Use it with `only_kept`, because attempts on fresh
-    /// connections that are in flight when the node dies are not logged.
+    /// Restarts the client with its node and keeps its logs. Use it with `only_kept`, because attempts on
+    /// fresh connections that are in flight when the node dies are not logged.
     pub(crate) returns: bool,
     /// Changes how the password is stored, so that logins need little processor time.
     pub(crate) cheap_logins: bool,
-    /// Records all the time whether these members are in recovery.
+    /// Members whose `pg_is_in_recovery()` the client records continuously.
     pub(crate) observe: Vec<String>,
     /// Connects with this Secret instead of the cluster's own.
     pub(crate) secret: Option<String>,
@@ -70,30 +71,33 @@ pub(crate) struct ClientOptions {
     pub(crate) secret_key: Option<&'static str>,
 }
 
-/// A running client.
+impl ClientOptions {
+    /// Options for a client that runs on the node of `pod` and keeps one connection to that pod, so that it
+    /// still reaches the pod when the node is cut off.
+    pub(crate) fn beside(cluster: &Cluster, pod: &str, node: Option<String>) -> Self {
+        Self { node, host: Some(cluster.member_host(pod)), only_kept: true, ..Self::default() }
+    }
+}
+
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct ClientPod {
     namespace: String,
     pod: String,
-    /// Clients whose logs are judged together with its own.
-    others: Vec<Client>,
-    /// Whether its pod may have restarted.
+    /// Clients whose logs are judged together with the logs of this one.
+    others: Vec<ClientPod>,
     returns: bool,
 }
 
-impl Client {
+impl ClientPod {
     /// Starts a client and waits until each of its writers has acknowledgements.
-    pub(crate) async fn start(world: &World, cluster: &Cluster, options: &ClientOptions) -> Result<Self> {
+    pub(crate) async fn start(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions) -> Result<Self> {
         let id = format!("c{}", world.next_number());
         let (namespace, pod) = (cluster.namespace.clone(), format!("client-{id}"));
         let client = Self { namespace, pod, others: Vec::new(), returns: options.returns };
         let pod: Pod = serde_json::from_value(manifest(world, cluster, options, &id, &client.pod))?;
-        world
-            .api::<Pod>(&client.namespace)
-            .create(&PostParams::default(), &pod)
-            .await
-            .context("create the client's pod")?;
-        wait::until("the client writes", START, async || {
+        let created = world.api(&client.namespace).create(&PostParams::default(), &pod).await;
+        created.context("create the client's pod")?;
+        wait::until("the client writes", START_TIMEOUT, async || {
             let logs = client.summary(world, None).await?;
             let writing = logs.iter().all(|log| log.ok >= 5);
             Ok(if writing { Ok(()) } else { Err(list(&logs)) })
@@ -102,39 +106,52 @@ impl Client {
         Ok(client)
     }
 
-    /// Summaries of the logs for attempts that ended after this time, without the database.
-    pub(crate) async fn summary(&self, world: &World, from: Option<u64>) -> Result<Vec<Judgement>> {
+    /// Summarizes the logs without comparing them with the database. With `from`, only attempts that ended
+    /// after that time count.
+    pub(crate) async fn summary(&self, world: &E2eWorld, from: Option<u64>) -> Result<Vec<Judgement>> {
         let page = from.map_or_else(|| "summary".to_owned(), |from| format!("summary?from={from}"));
         self.logs(world, &page).await
     }
 
-    /// Summaries of the logs of single rows, for attempts that ended between the two times.
-    pub(crate) async fn between(&self, world: &World, from: u64, to: u64) -> Result<Vec<Judgement>> {
+    /// Summarizes the logs of single rows, counting only attempts that ended between the two times.
+    pub(crate) async fn between(&self, world: &E2eWorld, from: u64, to: u64) -> Result<Vec<Judgement>> {
         let mut logs = self.logs(world, &format!("summary?from={from}&to={to}")).await?;
         logs.retain(Judgement::is_of_rows);
         Ok(logs)
     }
 
-    /// Waits until every writer had an acknowledgement of an attempt that began after this time.
-    pub(crate) async fn wait_until_resumed(&self, world: &World, since: u64) -> Result<Vec<Judgement>> {
-        let (logs, _) = wait::until("writes go on after the fault", RESUME, async || {
+    /// Waits until every writer has an acknowledged attempt that began after `since`.
+    pub(crate) async fn wait_until_resumed(&self, world: &E2eWorld, since: u64) -> Result<Vec<Judgement>> {
+        wait::until("writes go on after the fault", RESUME_TIMEOUT, async || {
             let logs = self.summary(world, Some(since)).await?;
             let going = logs.iter().all(|log| log.mode == "read" || log.ok_begun > 0);
             Ok(if going { Ok(logs) } else { Err(list(&logs)) })
         })
-        .await?;
-        Ok(logs)
+        .await
     }
 
-    /// Asks the server at this host about itself.
-    pub(crate) async fn ask(&self, world: &World, host: &str) -> Result<ServerState> {
+    /// Prints the longest gap of each writer from `since` until now, and compares it with `target`.
+    pub(crate) async fn report_gap(
+        &self,
+        world: &E2eWorld,
+        label: &str,
+        since: u64,
+        target: Duration,
+    ) -> Result<()> {
+        let (text, longest) = gaps(&self.between(world, since, now()).await?);
+        world.say(format!("{label}: {text}"));
+        report_duration(world, "longest gap", longest, target, HANG_LIMIT)
+    }
+
+    /// Queries the state of the server at this host.
+    pub(crate) async fn ask(&self, world: &E2eWorld, host: &str) -> Result<ServerState> {
         self.page(world, &format!("ask?host={host}")).await
     }
 
     /// Queries a member at its pod's current IP, because DNS may return an address that is a minute old (K5).
     pub(crate) async fn ask_member(
         &self,
-        world: &World,
+        world: &E2eWorld,
         host: &str,
         ip: Option<&str>,
     ) -> Result<ServerState> {
@@ -142,7 +159,7 @@ impl Client {
         self.page(world, &format!("ask?host={host}{at}")).await
     }
 
-    /// Adds a client whose logs are judged together with its own.
+    /// Adds a client whose logs are judged together with the logs of this one.
     pub(crate) fn together_with(mut self, other: Self) -> Self {
         self.others.push(other);
         self
@@ -150,10 +167,19 @@ impl Client {
 
     /// Stops the writers, compares their logs with the database through `pgwrite`, and deletes the pod.
     ///
-    /// Fails when an acknowledged row is missing or there twice; when a row exists that was refused or never written;
-    /// when lists or accounts do not match their history; when a superseded member acknowledged a write, or two members
-    /// did at once.
-    pub(crate) async fn finish(self, world: &World, cluster: &Cluster) -> Result<Vec<Judgement>> {
+    /// Fails if an acknowledged row is missing or duplicated, a refused or unattempted row exists, or lists
+    /// or accounts do not match their history. Also fails if a superseded member acknowledged a write, or two
+    /// members acknowledged writes at the same time.
+    pub(crate) async fn finish(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+        self.finish_with_logs(world, cluster).await.map(drop)
+    }
+
+    /// Like [`Self::finish`], but returns the summaries of the logs.
+    pub(crate) async fn finish_with_logs(
+        self,
+        world: &E2eWorld,
+        cluster: &Cluster,
+    ) -> Result<Vec<Judgement>> {
         let judged = self.judge(world, cluster).await?;
         let wrong = judged.wrong();
         ensure!(wrong.is_empty(), "{}", wrong.join("; "));
@@ -174,82 +200,88 @@ impl Client {
         Ok(judged.writers)
     }
 
-    /// Like [`Self::finish`] for a mode that may lose acknowledged rows: returns how many of them are there and how
-    /// many are lost.
-    pub(crate) async fn finish_counting(self, world: &World, cluster: &Cluster) -> Result<(u64, u64)> {
+    /// Like [`Self::finish`], for a mode that may lose acknowledged rows. Returns the numbers of found and
+    /// lost rows.
+    pub(crate) async fn finish_counting(self, world: &E2eWorld, cluster: &Cluster) -> Result<(u64, u64)> {
         let judged = self.judge(world, cluster).await?;
         let wrong = judged.wrong();
         ensure!(wrong.is_empty(), "{}", wrong.join("; "));
         Ok(judged.found_and_lost())
     }
 
-    /// Like [`Self::finish`], but returns everything that is wrong.
-    pub(crate) async fn judge(self, world: &World, cluster: &Cluster) -> Result<Verdict> {
+    /// Like [`Self::finish`], but returns the verdict instead of failing on it.
+    pub(crate) async fn judge(self, world: &E2eWorld, cluster: &Cluster) -> Result<Verdict> {
         self.stop(world).await?;
         let (mut with, mut missing_logs) = (Vec::new(), Vec::new());
         for other in &self.others {
-            match other.ended(world).await {
+            match other.stop_and_locate(world).await {
                 Ok(address) => with.push(address),
                 Err(error) => missing_logs.push(format!("{}: {error:#}", other.pod)),
             }
         }
         let earlier = if self.returns { "&earlier=yes" } else { "" };
         let page = format!("report?host={}&with={}{earlier}", cluster.write_host(), with.join(","));
-        let (mut judged, _) = wait::until("the clients' logs judged", JUDGED, async || {
+        let mut judged = wait::until("the clients' logs judged", JUDGE_TIMEOUT, async || {
             Ok(Ok(self.page::<Verdict>(world, &page).await?))
         })
         .await?;
         judged.writers = judged.writers.into_iter().map(Judgement::by_workload).collect();
         judged.missing_logs = missing_logs;
-        let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
         for client in self.others.iter().chain([&self]) {
-            let deleted = world.api::<Pod>(&client.namespace).delete(&client.pod, &now).await;
-            deleted.context("delete the client's pod")?;
+            world.delete_pod(&client.namespace, &client.pod, Some(0)).await?;
         }
         Ok(judged)
     }
 
-    /// Stops the writers; returns the address at which other clients can read the logs.
-    async fn ended(&self, world: &World) -> Result<String> {
+    /// Stops the writers, and returns the address at which other clients can read the logs.
+    async fn stop_and_locate(&self, world: &E2eWorld) -> Result<String> {
         self.stop(world).await?;
         let pod = world.api::<Pod>(&self.namespace).get(&self.pod).await.context("look for the client")?;
         let address = pod.status.and_then(|status| status.pod_ip).context("the client has no address")?;
         Ok(if address.contains(':') { format!("[{address}]:{PORT}") } else { format!("{address}:{PORT}") })
     }
 
-    /// All logs of single rows: for each writer a line that describes it, then its attempts.
-    pub(crate) async fn log(&self, world: &World) -> Result<String> {
-        world
-            .get(&format!(
-                "/api/v1/namespaces/{}/pods/{}:{PORT}/proxy/log?workload=rows",
-                self.namespace, self.pod
-            ))
-            .await
+    /// Returns the raw logs of single rows: for each writer a header line, followed by its attempts.
+    pub(crate) async fn log(&self, world: &E2eWorld) -> Result<String> {
+        self.text(world, "log?workload=rows").await
     }
 
-    /// Ends the writers.
-    pub(crate) async fn stop(&self, world: &World) -> Result<()> {
+    pub(crate) async fn stop(&self, world: &E2eWorld) -> Result<()> {
         self.page::<Vec<Judgement>>(world, "stop").await.map(drop)
     }
 
-    async fn logs(&self, world: &World, page: &str) -> Result<Vec<Judgement>> {
+    async fn logs(&self, world: &E2eWorld, page: &str) -> Result<Vec<Judgement>> {
         let logs: Vec<Judgement> = self.page(world, page).await?;
         Ok(logs.into_iter().map(Judgement::by_workload).collect())
     }
 
-    async fn page<T: serde::de::DeserializeOwned>(&self, world: &World, page: &str) -> Result<T> {
-        world.page(&self.namespace, &self.pod, PORT, page).await
+    async fn page<T: serde::de::DeserializeOwned>(&self, world: &E2eWorld, page: &str) -> Result<T> {
+        let text = self.text(world, page).await?;
+        serde_json::from_str(&text).with_context(|| format!("read {page} of {}: {text}", self.pod))
+    }
+
+    /// Fetches a page of the client through the API server's pod proxy.
+    async fn text(&self, world: &E2eWorld, page: &str) -> Result<String> {
+        let Self { namespace, pod, .. } = self;
+        world.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/{page}")).await
     }
 }
 
-fn manifest(world: &World, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {
+fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {
     let mut arguments =
-        vec!["write", "--id", id, "--ca-file", "/app/ca.crt", "--log-dir", "/log", "--kept", KEPT];
+        vec!["write", "--id", id, "--ca-file", "/app/ca.crt", "--log-dir", "/log", "--kept", KEPT_INTERVAL];
     if !options.only_kept {
-        arguments.extend(["--fresh", FRESH, "--fresh-at-once", FRESH_AT_ONCE]);
+        arguments.extend(["--fresh", FRESH_INTERVAL, "--fresh-at-once", FRESH_AT_ONCE]);
     }
     if options.all_workloads {
-        arguments.extend(["--transfers", COMPOUND, "--appends", COMPOUND, "--deletes", COMPOUND]);
+        arguments.extend([
+            "--transfers",
+            COMPOUND_INTERVAL,
+            "--appends",
+            COMPOUND_INTERVAL,
+            "--deletes",
+            COMPOUND_INTERVAL,
+        ]);
     }
     if options.cheap_logins {
         arguments.push("--cheap-logins");

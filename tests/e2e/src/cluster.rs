@@ -1,4 +1,4 @@
-//! A PostgresCluster under test: made from an example, changed, awaited, removed.
+//! A PostgresCluster under test: creates it from an example, changes it, waits for it and deletes it.
 
 use std::time::{Duration, Instant};
 
@@ -7,17 +7,21 @@ use api::names;
 use api::settings::MemberSettings;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::snapshot::Snapshot;
+use crate::snapshot::ClusterSnapshot;
 use crate::wait;
-use crate::world::World;
+use crate::world::{E2eWorld, merge_patch};
 
-/// From apply until the cluster is whole. Only a cluster that hangs takes this long.
-pub(crate) const FORM: Duration = Duration::from_secs(180);
-/// From the end of a fault until the cluster is whole.
-pub(crate) const HEAL: Duration = Duration::from_secs(180);
+/// Timeout from applying a manifest until the cluster is whole. Only a cluster that hangs takes this long.
+pub(crate) const FORM_TIMEOUT: Duration = Duration::from_secs(180);
+/// Timeout from the end of a fault until the cluster is whole.
+pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A wait or a write gap longer than this is a hang, not a slow machine.
+pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(60);
 
 const MANAGER: &str = "matriarch-e2e";
 
@@ -27,16 +31,14 @@ pub(crate) struct Cluster {
     pub(crate) name: String,
     /// When its manifest was applied.
     pub(crate) applied: Instant,
-    /// The Service that leads to the primary.
     pub(crate) write_service: String,
-    /// The Service that leads to the standbys.
     pub(crate) read_service: String,
 }
 
 impl Cluster {
     /// Applies an example, changed by a merge patch.
     pub(crate) async fn from_example(
-        world: &World,
+        world: &E2eWorld,
         namespace: &str,
         file: &str,
         change: &Value,
@@ -49,8 +51,11 @@ impl Cluster {
         Self::apply(world, namespace, manifest).await
     }
 
-    /// Applies a manifest of one PostgresCluster.
-    pub(crate) async fn apply(world: &World, namespace: &str, mut manifest: Value) -> Result<Self> {
+    /// Applies `examples/minimal.yaml`, changed by a merge patch.
+    pub(crate) async fn minimal(world: &E2eWorld, namespace: &str, change: &Value) -> Result<Self> {
+        Self::from_example(world, namespace, "minimal.yaml", change).await
+    }
+    pub(crate) async fn apply(world: &E2eWorld, namespace: &str, mut manifest: Value) -> Result<Self> {
         let name = manifest["metadata"]["name"].as_str().context("the manifest has no name")?.to_owned();
         merge(&mut manifest, &json!({"metadata": {"namespace": namespace}}));
         let service = |kind: &str, default: String| {
@@ -70,148 +75,170 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Changes the resource by a merge patch.
-    pub(crate) async fn patch(&self, world: &World, change: &Value) -> Result<()> {
-        clusters(world, &self.namespace)
-            .patch(&self.name, &PatchParams::default(), &Patch::Merge(change))
-            .await
-            .with_context(|| format!("change {} by {change}", self.name))?;
-        Ok(())
+    pub(crate) async fn patch(&self, world: &E2eWorld, change: &Value) -> Result<()> {
+        let changed = merge_patch(&clusters(world, &self.namespace), &self.name, change).await;
+        changed.map(drop).with_context(|| format!("change {} by {change}", self.name))
     }
 
-    /// Edits the settings of the members, as the operator does. The operator must be down, or it reverts the edit at
-    /// once.
-    pub(crate) async fn edit_settings(
+    /// Sets a PostgreSQL parameter in the spec. `null` removes it.
+    pub(crate) async fn set_parameter(
         &self,
-        world: &World,
-        change: impl FnOnce(&mut MemberSettings),
+        world: &E2eWorld,
+        name: &str,
+        value: impl Into<Value>,
     ) -> Result<()> {
+        self.patch(world, &json!({"spec": {"postgres": {"parameters": {name: value.into()}}}})).await
+    }
+
+    /// Asks the primary to switch over by editing the members' settings, as the operator does. The operator
+    /// must be down, because it reverts the edit as soon as it runs.
+    pub(crate) async fn request_switchover(&self, world: &E2eWorld, primary: &str) -> Result<()> {
         let api: Api<ConfigMap> = world.api(&self.namespace);
         let name = names::settings(&self.name);
-        let told = api.get(&name).await.context("read the members' settings")?;
-        let text = told.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
+        let map = api.get(&name).await.context("read the members' settings")?;
+        let text = map.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
         let text = text.context("the members' settings are empty")?;
         let mut settings = MemberSettings::from_json(text).context("read the members' settings")?;
-        change(&mut settings);
+        settings.handover_away.extend([primary.to_owned()]);
         let change = json!({"data": {names::SETTINGS_KEY: settings.to_json()?}});
         let changed = api.patch(&name, &PatchParams::default(), &Patch::Merge(&change)).await;
-        changed.map(drop).context("tell the members")
+        changed.map(drop).context("write the members' settings")
     }
 
-    /// Asks the primary to switch over by an edit of the settings. The operator must be down; it removes the request when
-    /// it returns.
-    pub(crate) async fn request_switchover(&self, world: &World, primary: &str) -> Result<()> {
-        self.edit_settings(world, |settings| settings.handover_away.extend([primary.to_owned()])).await
-    }
-
-    /// Deletes the resource; its finalizer ends the pods.
-    pub(crate) async fn delete(&self, world: &World) -> Result<()> {
-        clusters(world, &self.namespace)
-            .delete(&self.name, &DeleteParams::default())
-            .await
-            .with_context(|| format!("delete {}", self.name))?;
-        Ok(())
+    pub(crate) async fn delete(&self, world: &E2eWorld) -> Result<()> {
+        let deleted = clusters(world, &self.namespace).delete(&self.name, &DeleteParams::default()).await;
+        deleted.map(drop).with_context(|| format!("delete {}", self.name))
     }
 
     /// Deletes the resource, and waits until it is gone, so that its name can be used again.
-    pub(crate) async fn delete_and_wait(&self, world: &World) -> Result<()> {
+    pub(crate) async fn delete_and_wait(&self, world: &E2eWorld) -> Result<()> {
         self.delete(world).await?;
-        let is_gone = async || {
-            let seen = self.look(world).await?;
-            wait::when(seen.members.is_empty() && seen.cluster.is_none(), || seen.to_string())
-        };
-        wait::until("the cluster and its pods are gone", HEAL, is_gone).await.map(drop)
+        let is_gone = |seen: &ClusterSnapshot| seen.members.is_empty() && seen.cluster.is_none();
+        self.wait_until(world, "the cluster and its pods are gone", HEAL_TIMEOUT, is_gone).await.map(drop)
     }
 
-    /// Reads what names a primary now.
-    pub(crate) async fn look(&self, world: &World) -> Result<Snapshot> {
-        Box::pin(Snapshot::read(world, &self.namespace, &self.name)).await
+    /// Reads the pods, the record, the routes and the status of the cluster.
+    pub(crate) async fn snapshot(&self, world: &E2eWorld) -> Result<ClusterSnapshot> {
+        Box::pin(ClusterSnapshot::read(world, &self.namespace, &self.name)).await
     }
 
-    /// Waits until all members are there and everything names the same primary.
-    pub(crate) async fn whole(&self, world: &World, instances: usize, bound: Duration) -> Result<Snapshot> {
+    /// Waits until the cluster is whole: all members are ready and replicating, and record, label, `pgwrite`
+    /// and status name the same primary.
+    pub(crate) async fn wait_until_whole(
+        &self,
+        world: &E2eWorld,
+        instances: usize,
+        timeout: Duration,
+    ) -> Result<ClusterSnapshot> {
         let what = format!("{} whole with {instances} members", self.name);
-        let (seen, _) = wait::until(&what, bound, async || {
-            let seen = self.look(world).await?;
-            Ok(match seen.deficiency(instances) {
-                None => Ok(seen),
-                Some(why) => Err(format!("{why}: {seen}")),
-            })
-        })
-        .await?;
-        Ok(seen)
+        self.wait_while(world, &what, timeout, |seen| seen.deficiency(instances)).await
     }
 
-    /// Waits until everything names the same primary, even when members are missing.
-    pub(crate) async fn agreed(&self, world: &World, bound: Duration) -> Result<Snapshot> {
+    /// Waits until record, label, `pgwrite` and status name the same primary. Members may be missing.
+    pub(crate) async fn wait_until_agreed(&self, world: &E2eWorld) -> Result<ClusterSnapshot> {
         let what = format!("{} agreed on its primary", self.name);
-        let (seen, _) = wait::until(&what, bound, async || {
-            let seen = self.look(world).await?;
-            Ok(match seen.disagreement() {
+        self.wait_while(world, &what, HEAL_TIMEOUT, ClusterSnapshot::disagreement).await
+    }
+
+    /// Waits until `is_reached` accepts a snapshot, and returns that snapshot.
+    pub(crate) async fn wait_until(
+        &self,
+        world: &E2eWorld,
+        what: &str,
+        timeout: Duration,
+        is_reached: impl Fn(&ClusterSnapshot) -> bool,
+    ) -> Result<ClusterSnapshot> {
+        self.wait_while(world, what, timeout, |seen| (!is_reached(seen)).then(|| "not yet".to_owned())).await
+    }
+
+    /// Waits until `problem` finds nothing wrong with a snapshot, and returns that snapshot.
+    async fn wait_while(
+        &self,
+        world: &E2eWorld,
+        what: &str,
+        timeout: Duration,
+        problem: impl Fn(&ClusterSnapshot) -> Option<String>,
+    ) -> Result<ClusterSnapshot> {
+        wait::until(what, timeout, async || {
+            let seen = self.snapshot(world).await?;
+            Ok(match problem(&seen) {
                 None => Ok(seen),
                 Some(why) => Err(format!("{why}: {seen}")),
             })
         })
-        .await?;
-        Ok(seen)
+        .await
     }
 
-    /// Host name of the Service that leads to the primary.
+    /// Waits until `is_expected` accepts the condition of this type, and returns the condition.
+    pub(crate) async fn wait_for_condition(
+        &self,
+        world: &E2eWorld,
+        type_: &str,
+        is_expected: impl Fn(&Condition) -> bool,
+    ) -> Result<Condition> {
+        let is_reached = |seen: &ClusterSnapshot| seen.condition(type_).is_some_and(&is_expected);
+        let problem =
+            |seen: &ClusterSnapshot| (!is_reached(seen)).then(|| format!("{:?}", seen.condition(type_)));
+        let seen = self.wait_while(world, &format!("the expected {type_}"), HEAL_TIMEOUT, problem).await?;
+        seen.condition(type_).cloned().context("the condition is missing")
+    }
+
+    /// Waits until the condition of this type is missing or not `True`.
+    pub(crate) async fn wait_until_cleared(&self, world: &E2eWorld, type_: &str) -> Result<()> {
+        let problem = |seen: &ClusterSnapshot| {
+            seen.condition(type_).filter(|it| it.status == "True").map(|it| it.message.clone())
+        };
+        self.wait_while(world, &format!("{type_} is cleared"), HEAL_TIMEOUT, problem).await.map(drop)
+    }
+
+    /// Returns the name of the member that the record names now.
+    pub(crate) async fn leader(&self, world: &E2eWorld) -> Result<String> {
+        Ok(self.snapshot(world).await?.leader().context("the record names no leader")?.to_owned())
+    }
+
     pub(crate) fn write_host(&self) -> String {
         names::service_host(&self.write_service, &self.namespace)
     }
 
-    /// Host name of the Service that leads to the standbys.
     pub(crate) fn read_host(&self) -> String {
         names::service_host(&self.read_service, &self.namespace)
     }
 
-    /// Host name of a member.
     pub(crate) fn member_host(&self, pod: &str) -> String {
         names::member_host(&self.name, &self.namespace, pod)
     }
 
-    /// Deletes a member's pod; a grace of 0 is deletion by force.
-    pub(crate) async fn delete_pod(&self, world: &World, pod: &str, grace: Option<u32>) -> Result<()> {
-        let parameters = DeleteParams { grace_period_seconds: grace, ..DeleteParams::default() };
-        world
-            .api::<Pod>(&self.namespace)
-            .delete(pod, &parameters)
-            .await
-            .with_context(|| format!("delete pod {pod}"))?;
-        Ok(())
+    /// Deletes a member's pod. A grace period of 0 deletes it by force.
+    pub(crate) async fn delete_pod(&self, world: &E2eWorld, pod: &str, grace: Option<u32>) -> Result<()> {
+        world.delete_pod(&self.namespace, pod, grace).await
     }
 }
 
-/// The page on which a member shows its state and its decisions.
-pub(crate) async fn status_page(world: &World, namespace: &str, pod: &str) -> Result<Value> {
+/// Fetches `/status`, where a member shows its state and its decisions.
+pub(crate) async fn status_page(world: &E2eWorld, namespace: &str, pod: &str) -> Result<Value> {
     world.page_in_pod(namespace, pod, names::ports::HTTP, "status").await
 }
 
-/// The clusters of a namespace, without their type, so that tests can write what the type forbids.
-pub(crate) fn clusters(world: &World, namespace: &str) -> Api<kube::core::DynamicObject> {
+/// Returns an untyped API for PostgresClusters, so that tests can write values that the Rust type forbids.
+pub(crate) fn clusters(world: &E2eWorld, namespace: &str) -> Api<kube::core::DynamicObject> {
     let resource = kube::core::ApiResource::erase::<api::PostgresCluster>(&());
     Api::namespaced_with(world.client.clone(), namespace, &resource)
 }
 
 /// Deletes all clusters of a namespace and their pods at once, with their volumes.
-pub(crate) async fn delete_all(world: &World, namespace: &str) -> Result<()> {
+pub(crate) async fn delete_all(world: &E2eWorld, namespace: &str) -> Result<()> {
     let resources = clusters(world, namespace);
     let list = resources.list(&ListParams::default()).await.context("list clusters")?;
     for cluster in list {
         let Some(name) = cluster.metadata.name else { continue };
         let volumes = json!({"spec": {"deletionPolicy": "Delete"}});
-        // A cluster that is being deleted, or gone, is no error.
+        // Ignore errors, because the cluster may be terminating or gone already.
         let _ = resources.patch(&name, &PatchParams::default(), &Patch::Merge(&volumes)).await;
         let _ = resources.delete(&name, &DeleteParams::default()).await;
     }
-    let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
-    world
-        .api::<Pod>(namespace)
-        .delete_collection(&now, &ListParams::default())
-        .await
-        .with_context(|| format!("delete the pods of {namespace}"))?;
-    Ok(())
+    let by_force = DeleteParams::default().grace_period(0);
+    let deleted = world.api::<Pod>(namespace).delete_collection(&by_force, &ListParams::default()).await;
+    deleted.map(drop).with_context(|| format!("delete the pods of {namespace}"))
 }
 
 /// Applies a merge patch (RFC 7386).
@@ -233,26 +260,24 @@ pub(crate) fn merge(target: &mut Value, change: &Value) {
     }
 }
 
-/// Prints how long something took. Above the target it also marks the time, so that the logs of the members are shown
-/// later. Fails above the bound, which only a hang explains.
+/// Prints how long something took, and fails above `limit`, which only a hang explains. Above `target` it
+/// also records the period, so that the members' logs for it are printed after the scenario.
 pub(crate) fn report_duration(
-    world: &World,
+    world: &E2eWorld,
     what: &str,
     took: Duration,
     target: Duration,
-    bound: Duration,
+    limit: Duration,
 ) -> Result<()> {
     let above = took > target;
     let mark = if above { "  ABOVE TARGET" } else { "" };
     if above {
         let before = took + Duration::from_secs(5);
-        world
-            .slow_periods
-            .borrow_mut()
-            .push(Timestamp::now().saturating_sub(before).unwrap_or(Timestamp::MIN)..Timestamp::now());
+        let start = Timestamp::now().saturating_sub(before).unwrap_or(Timestamp::MIN);
+        world.slow_periods.borrow_mut().push(start..Timestamp::now());
     }
     world.say(format!("{what}: {:.2} s (target {:.1} s){mark}", took.as_secs_f64(), target.as_secs_f64()));
-    ensure!(took <= bound, "{what}: {took:?} is more than the bound of {bound:?}");
+    ensure!(took <= limit, "{what}: {took:?} is more than the limit of {limit:?}");
     Ok(())
 }
 

@@ -9,52 +9,47 @@ use kube::{Api, ResourceExt};
 use serde_json::Value;
 
 use crate::cluster::{clusters, status_page};
-use crate::snapshot::Snapshot;
-use crate::world::World;
+use crate::snapshot::ClusterSnapshot;
+use crate::world::E2eWorld;
 
-/// How many lines of each log are printed.
-const LINES: i64 = 25;
-/// Lines of the log of a Patroni member, which has no page that explains its decisions.
-const LINES_OF_A_PEER: i64 = 400;
-/// The label that only members of Patroni have here.
-const PEER: &str = "application";
+const LOG_LINES: i64 = 25;
+/// Patroni members get more log lines, because they have no page that explains their decisions.
+const PATRONI_LOG_LINES: i64 = 400;
+/// In these tests only Patroni's pods have this label.
+const PATRONI_LABEL: &str = "application";
 /// Lines are truncated to this width, because JSON logs can be very long.
-const WIDTH: usize = 400;
+const MAX_LINE_WIDTH: usize = 400;
 
-/// The maximum number of lines that [`explain`] prints.
-const EXPLAINED: usize = 300;
-/// Messages that PostgreSQL repeats while it is sealed.
+const MAX_EXPLAINED_LINES: usize = 300;
+/// Messages that a standby repeats while its replication is stopped for an election.
 const NOISE: [&str; 4] =
     ["waiting for WAL", "recovery has paused", "Execute pg_wal_replay_resume", "received SIGHUP"];
 
-/// Prints what the members logged in this time, without messages about clients, to explain why something took long.
-/// Never fails.
-pub(crate) async fn explain(world: &World, when: &Range<Timestamp>) {
+/// Prints what the members logged in this period, except messages about clients, to explain why something was
+/// slow. Errors are ignored.
+pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     let seconds = Timestamp::now().as_second().saturating_sub(when.start.as_second()).saturating_add(1);
     let mut lines = Vec::new();
     for namespace in world.namespaces() {
-        let pods = world.api::<Pod>(&namespace).list(&ListParams::default()).await;
-        for pod in pods.map(|list| list.items).unwrap_or_default() {
-            if !pod.labels().contains_key(api::names::labels::POOL) {
-                continue;
-            }
+        for pod in list_pods(world, &namespace).await.iter().filter(|pod| is_member(pod)) {
             let name = pod.name_any();
             for previous in [true, false] {
                 let parameters = LogParams { since_seconds: Some(seconds), previous, ..LogParams::default() };
                 let Ok(text) = world.api::<Pod>(&namespace).logs(&name, &parameters).await else { continue };
-                lines.extend(text.lines().filter_map(|line| own_words(&name, line, when)));
+                lines.extend(text.lines().filter_map(|line| relevant_log_line(&name, line, when)));
             }
         }
     }
     lines.sort();
-    world.say(format!("the members' account of {:.0} to {:.0}:", when.start, when.end));
-    for (_, line) in lines.iter().take(EXPLAINED) {
-        world.say(format!("  {}", cut(line, WIDTH)));
+    world.say(format!("logs of the members from {:.0} to {:.0}:", when.start, when.end));
+    for (_, line) in lines.iter().take(MAX_EXPLAINED_LINES) {
+        world.say(format!("  {}", truncate(line, MAX_LINE_WIDTH)));
     }
 }
 
-/// Time, member and text of a log line; none for messages of PostgreSQL about a client and for noise.
-fn own_words(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
+/// Formats a log line for printing. Returns `None` if it is outside `when`, is about a client, or is
+/// [`NOISE`].
+fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
     let Ok(Value::Object(mut fields)) = serde_json::from_str::<Value>(line) else { return None };
     let mut text = |name: &str| match fields.remove(name) {
         Some(Value::String(text)) => Some(text),
@@ -72,62 +67,55 @@ fn own_words(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestam
     Some((at, format!("{} {pod} {level} {message} {}", at.strftime("%H:%M:%S%.3f"), rest.join(" "))))
 }
 
-/// Prints the state of each namespace that this run created. Never fails.
-pub(crate) async fn dump(world: &World) {
+/// Prints the state of each namespace that this run created. Errors are printed or ignored.
+pub(crate) async fn dump(world: &E2eWorld) {
     for namespace in world.namespaces() {
         println!("    ---- {namespace}");
-        let pods = world.api::<Pod>(&namespace).list(&ListParams::default()).await;
-        let pods = pods.map(|list| list.items).unwrap_or_default();
+        let pods = list_pods(world, &namespace).await;
         if let Ok(list) = clusters(world, &namespace).list(&ListParams::default()).await {
             for object in list {
                 let name = object.name_any();
-                match Snapshot::read(world, &namespace, &name).await {
+                match ClusterSnapshot::read(world, &namespace, &name).await {
                     Ok(seen) => println!("    {name}: {seen}"),
                     Err(error) => println!("    {name}: {error:#}"),
                 }
                 println!("    conditions: {}", object.data["status"]["conditions"]);
-                for pod in &pods {
-                    if pod.labels().contains_key(api::names::labels::POOL) {
-                        match status_page(world, &namespace, &pod.name_any()).await {
-                            Ok(page) => {
-                                println!("    {} /status: {}", pod.name_any(), cut(&page.to_string(), 3000));
-                            }
-                            Err(error) => println!("    {} /status: {error:#}", pod.name_any()),
-                        }
+                for pod in pods.iter().filter(|pod| is_member(pod)).map(ResourceExt::name_any) {
+                    match status_page(world, &namespace, &pod).await {
+                        Ok(page) => println!("    {pod} /status: {}", truncate(&page.to_string(), 3000)),
+                        Err(error) => println!("    {pod} /status: {error:#}"),
                     }
                 }
             }
         }
-        events(world, &namespace).await;
+        print_events(world, &namespace).await;
         for pod in &pods {
-            logs(world, &namespace, pod).await;
+            print_logs(world, &namespace, pod).await;
         }
     }
-    operator(world).await;
+    print_operator_logs(world).await;
 }
 
-async fn events(world: &World, namespace: &str) {
+async fn list_pods(world: &E2eWorld, namespace: &str) -> Vec<Pod> {
+    world.api(namespace).list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default()
+}
+
+fn is_member(pod: &Pod) -> bool {
+    pod.labels().contains_key(api::names::labels::POOL)
+}
+
+async fn print_events(world: &E2eWorld, namespace: &str) {
     let Ok(events) = world.api::<Event>(namespace).list(&ListParams::default()).await else { return };
-    let lines: Vec<String> = events
-        .iter()
-        .map(|event| {
-            format!(
-                "{} {} {}: {}",
-                event.type_.as_deref().unwrap_or("-"),
-                event.involved_object.name.as_deref().unwrap_or("-"),
-                event.reason.as_deref().unwrap_or("-"),
-                event.message.as_deref().unwrap_or("-")
-            )
-        })
-        .collect();
-    for line in lines.iter().skip(lines.len().saturating_sub(20)) {
-        println!("    event {}", cut(line, WIDTH));
+    for event in events.iter().skip(events.items.len().saturating_sub(20)) {
+        let fields = [&event.type_, &event.involved_object.name, &event.reason, &event.message];
+        let [type_, object, reason, message] = fields.map(|field| field.as_deref().unwrap_or("-"));
+        println!("    event {}", truncate(&format!("{type_} {object} {reason}: {message}"), MAX_LINE_WIDTH));
     }
 }
 
-async fn logs(world: &World, namespace: &str, pod: &Pod) {
+async fn print_logs(world: &E2eWorld, namespace: &str, pod: &Pod) {
     let pods: Api<Pod> = world.api(namespace);
-    let lines = if pod.labels().contains_key(PEER) { LINES_OF_A_PEER } else { LINES };
+    let lines = if pod.labels().contains_key(PATRONI_LABEL) { PATRONI_LOG_LINES } else { LOG_LINES };
     let containers =
         pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
     for container in containers {
@@ -142,20 +130,20 @@ async fn logs(world: &World, namespace: &str, pod: &Pod) {
             let which = if previous { " (before its restart)" } else { "" };
             println!("    log of {}/{}{which}:", pod.name_any(), container.name);
             for line in text.lines() {
-                println!("      {}", cut(line, WIDTH));
+                println!("      {}", truncate(line, MAX_LINE_WIDTH));
             }
         }
     }
 }
 
-async fn operator(world: &World) {
+async fn print_operator_logs(world: &E2eWorld) {
     let selector = ListParams::default().labels("app.kubernetes.io/name=matriarch-operator");
     let Ok(pods) = Api::<Pod>::all(world.client.clone()).list(&selector).await else { return };
     for pod in &pods {
-        logs(world, &pod.namespace().unwrap_or_default(), pod).await;
+        print_logs(world, &pod.namespace().unwrap_or_default(), pod).await;
     }
 }
 
-fn cut(text: &str, width: usize) -> String {
+fn truncate(text: &str, width: usize) -> String {
     text.chars().take(width).collect()
 }

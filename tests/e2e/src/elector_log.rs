@@ -1,14 +1,15 @@
-//! Follows the logs of applications that ask the elector beside them who leads, and judges the answers.
+//! Follows the logs of applications that ask their elector sidecar who leads, and checks the answers.
 //!
-//! Each line has the time before the question, the time after the answer, and the answer. All nodes of the rig share
-//! one clock, so the times of different pods can be compared. A pod **claims** to lead when the answer is its own name.
+//! Each line has the time before the question, the time after the answer, and the answer. All nodes of the
+//! rig share one clock, so the times of different pods can be compared. A pod **claims** to lead when the
+//! answer is its own name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use futures::{AsyncBufReadExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams, LogParams};
@@ -17,21 +18,21 @@ use tokio::task::JoinHandle;
 
 use crate::world::now;
 
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// An application logs an answer every 100 ms. A stream that is silent for this long is opened again.
-const SILENCE: Duration = Duration::from_secs(4);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Answer {
+pub(crate) struct ElectorAnswer {
     /// When the application asked, in microseconds since 1970.
     pub(crate) asked: u64,
-    /// When it had the answer.
+    /// When the application received the answer.
     pub(crate) answered: u64,
     /// The leader's name; empty if there is no leader or the elector did not answer.
     pub(crate) name: String,
 }
 
-type Logs = Arc<Mutex<BTreeMap<String, BTreeSet<Answer>>>>;
+type Logs = Arc<Mutex<BTreeMap<String, BTreeSet<ElectorAnswer>>>>;
 
 /// Follows the logs of every pod of an application until it is dropped.
 pub(crate) struct ElectorLog {
@@ -56,7 +57,7 @@ impl ElectorLog {
         Self { pods, selector, logs, task }
     }
 
-    /// The pods that run and are not being deleted.
+    /// Returns the pods that run and are not being deleted.
     pub(crate) async fn running_pods(&self) -> Result<Vec<Pod>> {
         let pods = self.pods.list(&self.selector).await.context("list the application's pods")?;
         let lives = |pod: &Pod| {
@@ -66,29 +67,32 @@ impl ElectorLog {
         Ok(pods.into_iter().filter(lives).collect())
     }
 
-    /// All answers by pod, also of pods that are gone.
-    pub(crate) fn answers(&self) -> BTreeMap<String, Vec<Answer>> {
+    pub(crate) async fn running_pod_names(&self) -> Result<Vec<String>> {
+        Ok(self.running_pods().await?.iter().map(kube::ResourceExt::name_any).collect())
+    }
+
+    /// Returns all answers by pod, including those of deleted pods.
+    pub(crate) fn answers(&self) -> BTreeMap<String, Vec<ElectorAnswer>> {
         let logs = self.logs.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         logs.iter().map(|(pod, answer)| (pod.clone(), answer.iter().cloned().collect())).collect()
     }
 
-    /// The last answer that this pod got, unless it is older than 1.5 s.
-    pub(crate) fn last_answer(&self, pod: &str) -> Option<Answer> {
+    /// Returns the last answer that this pod got, unless it is older than 1.5 s.
+    pub(crate) fn last_answer(&self, pod: &str) -> Option<ElectorAnswer> {
         let recent = now() - 1_500_000;
         self.answers().remove(pod)?.pop().filter(|answer| answer.asked > recent)
     }
 
-    /// How long after `since` the first pod got this name as an answer.
+    /// Returns how long after `since` the first pod got this name as an answer.
     pub(crate) fn time_until_named(&self, name: &str, since: u64) -> Result<Duration> {
         let all = self.answers();
         let times = all.values().flatten().filter(|answer| answer.asked >= since && answer.name == name);
-        match times.map(|answer| answer.answered).min() {
-            Some(at) => Ok(Duration::from_micros(at - since)),
-            None => bail!("nobody heard of {name}"),
-        }
+        let first = times.map(|answer| answer.answered).min();
+        let first = first.with_context(|| format!("no elector named {name} as the leader"))?;
+        Ok(Duration::from_micros(first - since))
     }
 
-    /// The longest time in `window` in which no pod claims to lead.
+    /// Returns the longest time in `window` in which no pod claimed to lead.
     pub(crate) fn longest_without_leader(&self, window: Range<u64>) -> Duration {
         let all = self.answers();
         let mut claims: Vec<u64> = claims(&all).map(|(_, answer)| answer.answered).collect();
@@ -100,23 +104,21 @@ impl ElectorLog {
         Duration::from_micros(longest)
     }
 
-    /// From the last claim of a pod to the first of its successor.
+    /// Returns the time from the last claim of `old` to the first claim of its successor `new`.
     pub(crate) fn time_between_claims(&self, old: &str, new: &str, since: u64) -> Result<Duration> {
         let all = self.answers();
         let of = |pod: &str| {
             claims(&all).filter(move |(name, _)| *name == pod).map(|(_, answer)| answer).collect()
         };
-        let (old, new): (Vec<&Answer>, Vec<&Answer>) = (of(old), of(new));
+        let (old, new): (Vec<&ElectorAnswer>, Vec<&ElectorAnswer>) = (of(old), of(new));
         let first = new.iter().find(|answer| answer.asked >= since).context("the new one never claimed")?;
-        let last = old
-            .iter()
-            .rfind(|answer| answer.answered <= first.answered)
-            .context("the old one never claimed")?;
+        let last = old.iter().rfind(|answer| answer.answered <= first.answered);
+        let last = last.context("the old leader never claimed")?;
         Ok(Duration::from_micros(first.answered - last.answered))
     }
 
-    /// The last claim in `window`, by anybody.
-    pub(crate) fn last_claim(&self, window: Range<u64>) -> Option<(String, Answer)> {
+    /// Returns the last claim of any pod in `window`.
+    pub(crate) fn last_claim(&self, window: Range<u64>) -> Option<(String, ElectorAnswer)> {
         let all = self.answers();
         let claims = claims(&all).filter(|(_, answer)| window.contains(&answer.asked));
         claims.max_by_key(|(_, answer)| answer.asked).map(|(pod, answer)| (pod.to_owned(), answer.clone()))
@@ -150,8 +152,8 @@ impl ElectorLog {
     }
 }
 
-/// Answers in which a pod heard its own name.
-fn claims(all: &BTreeMap<String, Vec<Answer>>) -> impl Iterator<Item = (&str, &Answer)> {
+/// Returns the answers in which a pod got its own name.
+fn claims(all: &BTreeMap<String, Vec<ElectorAnswer>>) -> impl Iterator<Item = (&str, &ElectorAnswer)> {
     all.iter().flat_map(|(pod, answer)| {
         answer.iter().filter(move |answer| answer.name == *pod).map(move |answer| (pod.as_str(), answer))
     })
@@ -161,7 +163,7 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
     let mut followed = BTreeSet::new();
     let mut streams = tokio::task::JoinSet::new();
     loop {
-        let there = tokio::time::timeout(SILENCE, pods.list(&selector)).await;
+        let there = tokio::time::timeout(SILENCE_TIMEOUT, pods.list(&selector)).await;
         for pod in there.into_iter().flatten().flatten() {
             let Some(name) = pod.metadata.name else { continue };
             if followed.insert(name.clone()) {
@@ -169,27 +171,27 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
                 // Spawn into the `JoinSet`, so that the stream is aborted together with this task.
                 streams.spawn(async move {
                     while follow_pod(&pods, &pod, &logs).await.is_continue() {
-                        tokio::time::sleep(LOOK).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 });
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads the log of a pod from its start; answers that are known already are not added again. Breaks when the pod is
-/// gone.
+/// Reads the log of a pod from its start, skipping answers that are already known. Returns `Break` when the
+/// pod is gone.
 async fn follow_pod(pods: &Api<Pod>, pod: &str, logs: &Logs) -> std::ops::ControlFlow<()> {
     use std::ops::ControlFlow::{Break, Continue};
     let what = LogParams { container: Some("app".to_owned()), follow: true, ..LogParams::default() };
-    let stream = match tokio::time::timeout(SILENCE, pods.log_stream(pod, &what)).await {
+    let stream = match tokio::time::timeout(SILENCE_TIMEOUT, pods.log_stream(pod, &what)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Break(()),
         Ok(Err(_)) | Err(_) => return Continue(()),
     };
     let mut lines = stream.lines();
-    while let Ok(Ok(Some(text))) = tokio::time::timeout(SILENCE, lines.try_next()).await {
+    while let Ok(Ok(Some(text))) = tokio::time::timeout(SILENCE_TIMEOUT, lines.try_next()).await {
         if let Some(answer) = parse_line(&text) {
             let mut logs = logs.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             logs.entry(pod.to_owned()).or_default().insert(answer);
@@ -198,17 +200,18 @@ async fn follow_pod(pods: &Api<Pod>, pod: &str, logs: &Logs) -> std::ops::Contro
     Continue(())
 }
 
-/// Reads a line such as `1795292952.918781 1795292952.920344 {"name":"web-…"}`, with `none` when nobody answered.
-fn parse_line(text: &str) -> Option<Answer> {
+/// Parses a line such as `1795292952.918781 1795292952.920344 {"name":"web-…"}`. The answer is `none` if the
+/// elector did not respond.
+fn parse_line(text: &str) -> Option<ElectorAnswer> {
     let mut words = text.splitn(3, ' ');
     let asked = parse_micros(words.next()?)?;
     let answered = parse_micros(words.next()?)?;
     let text = words.next()?;
     if text == "none" {
-        return Some(Answer { asked, answered, name: String::new() });
+        return Some(ElectorAnswer { asked, answered, name: String::new() });
     }
     let answer: Value = serde_json::from_str(text).ok()?;
-    Some(Answer { asked, answered, name: answer["name"].as_str()?.to_owned() })
+    Some(ElectorAnswer { asked, answered, name: answer["name"].as_str()?.to_owned() })
 }
 
 fn parse_micros(text: &str) -> Option<u64> {
@@ -224,7 +227,7 @@ mod tests {
 
     fn elector_log(all: &[PodAnswers<'_>]) -> ElectorLog {
         let logs = all.iter().map(|(pod, answer)| {
-            let answer = answer.iter().map(|&(asked, answered, name)| Answer {
+            let answer = answer.iter().map(|&(asked, answered, name)| ElectorAnswer {
                 asked,
                 answered,
                 name: name.to_owned(),
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_that_claim_at_once_are_seen_and_two_in_turn_are_not() {
+    async fn overlapping_claims_fail_and_successive_claims_pass() {
         let in_turn = elector_log(&[
             ("a", &[(0, 1, "a"), (10, 11, "a"), (20, 24, "a"), (30, 31, "b")]),
             ("b", &[(1, 2, "a"), (22, 23, "b"), (32, 33, "b")]),

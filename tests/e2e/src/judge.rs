@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::client::Client;
+use crate::client::ClientPod;
 use crate::cluster::Cluster;
-use crate::snapshot::Snapshot;
+use crate::snapshot::ClusterSnapshot;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// Waits until the cluster is whole and each PostgreSQL has the role that the record gives it.
 pub(crate) async fn wait_for_one_primary(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
-    client: &Client,
+    client: &ClientPod,
     instances: usize,
-    bound: Duration,
-) -> Result<Snapshot> {
-    let look = async || {
-        let seen = cluster.look(world).await?;
+    timeout: Duration,
+) -> Result<ClusterSnapshot> {
+    let check = async || {
+        let seen = cluster.snapshot(world).await?;
         if let Some(why) = seen.deficiency(instances) {
             return Ok(Err(format!("{why}: {seen}")));
         }
@@ -30,10 +30,7 @@ pub(crate) async fn wait_for_one_primary(
                 return Ok(Err(format!("{} answers from {:?}: {seen}", member.name, answer.server)));
             }
             if answer.in_recovery == (Some(member.name.as_str()) == seen.leader()) {
-                return Ok(Err(format!(
-                    "{} says pg_is_in_recovery() = {}: {seen}",
-                    member.name, answer.in_recovery
-                )));
+                return Ok(Err(format!("{} has the wrong role, {answer:?}: {seen}", member.name)));
             }
         }
         let through = client.ask(world, &cluster.write_host()).await?;
@@ -42,6 +39,5 @@ pub(crate) async fn wait_for_one_primary(
         }
         Ok(Ok(seen))
     };
-    let (seen, _) = wait::until("one primary, and everything agrees", bound, look).await?;
-    Ok(seen)
+    wait::until("one primary, and everything agrees", timeout, check).await
 }

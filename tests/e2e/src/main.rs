@@ -1,8 +1,8 @@
-//! End-to-end tests on a real Kubernetes: they cause real faults, and judge by what the clients logged.
+//! End-to-end tests on a real Kubernetes: they cause real faults, and judge the result by the clients' logs.
 //!
-//! The scenarios run one after another on one rig, and each prints what it measured. They need a cluster with the
-//! operator installed; `cargo xtask test e2e` provides it. The doc comment of each scenario names ways to break the
-//! product that make it fail ("Turned red by").
+//! The scenarios run one after another on one rig (the local test cluster), and each prints what it measured.
+//! They need a cluster with the operator installed, which `cargo xtask test e2e` provides. The doc comment of
+//! a scenario says which product defects make it fail.
 
 mod bench;
 mod client;

@@ -1,9 +1,9 @@
-//! Records every change of the pods of the members, of the record and of `pgwrite`, in the order in which they
+//! Records every change of the members' pods, of the record and of `pgwrite`, in the order in which they
 //! happened.
 //!
-//! The history shows whether `pgwrite` ever led to an address that no running pod with that UID had (K3), and who led
-//! when a pod began to leave. It comes from watches, since polling would miss what happens between two reads. Changes
-//! are ordered by the version numbers of the API server, which are common to all objects.
+//! The history shows whether `pgwrite` ever pointed to an address without a running pod of that UID (K3), and
+//! who led when a pod began to terminate. It uses watches, because polling would miss changes between two
+//! reads. Changes are ordered by `resourceVersion`, which the API server counts across all objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use api::names::{self, labels};
-use ha::Record;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -21,99 +20,75 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
-use crate::world::World;
+use crate::snapshot::record_of;
+use crate::world::E2eWorld;
 
 /// An address, and the UID of the pod that it should belong to.
 pub(crate) type Endpoint = (String, Option<String>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
-    /// A pod as it is now; none when it is gone.
+    /// The new state of a pod, or `None` if the pod is gone.
     Pod { uid: String, name: String, state: Option<PodState> },
-    /// What a slice of `pgwrite` holds now.
+    /// The new endpoints of an EndpointSlice of `pgwrite`.
     Slice { name: String, endpoints: Vec<Endpoint> },
-    /// Who leads, as the record says now.
+    /// The leader that the record now names.
     Leader { name: Option<String> },
 }
 
-/// A pod that exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PodState {
     ip: Option<String>,
-    /// Whether it is being deleted.
+    /// Whether the pod is being deleted.
     leaving: bool,
-    /// Whether its containers have ended for good: another pod may get its address then.
+    /// Whether the containers have terminated for good, so that another pod may get the address.
     ended: bool,
 }
 
-/// A change with the version number that the API server gave it.
+/// A change with its `resourceVersion`.
 #[derive(Debug, Clone)]
-struct Event {
+struct VersionedChange {
     version: u64,
     received: Instant,
     change: Change,
 }
 
-/// An endpoint that led to no running pod.
+/// An endpoint that pointed to no running pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stale {
+pub(crate) struct StaleEndpoint {
     pub(crate) endpoint: Endpoint,
-    /// For how long, by the times at which the changes arrived.
+    /// How long the endpoint was stale, measured by when the watch events arrived.
     pub(crate) lasted: Duration,
 }
 
 #[derive(Debug, Default)]
 struct EventLog {
-    events: Vec<Event>,
-    /// Why a watch ended. Changes may be missing then.
+    events: Vec<VersionedChange>,
+    /// Why a watch ended. If this is set, changes may be missing.
     ended: Option<String>,
 }
 
 pub(crate) struct ObjectHistory {
     log: Arc<Mutex<EventLog>>,
-    /// Ends the watches with this.
+    /// Dropping this set aborts the watches.
     _watches: JoinSet<()>,
 }
 
 impl ObjectHistory {
     /// Starts the watches, which last for 290 s.
-    pub(crate) async fn watch(world: &World, cluster: &Cluster) -> Result<Self> {
+    pub(crate) async fn watch(world: &E2eWorld, cluster: &Cluster) -> Result<Self> {
         let log = Arc::new(Mutex::new(EventLog::default()));
         let mut watches = JoinSet::new();
         let service = cluster.write_host();
         let service = service.split('.').next().unwrap_or_default();
         let lease = names::lease(&cluster.name);
-        // Pods first: the slices are compared with them.
-        let members = format!("{}={}", labels::CLUSTER, cluster.name);
-        watch_kind::<Pod>(
-            world,
-            cluster,
-            &mut watches,
-            &log,
-            WatchParams::default().labels(&members),
-            pod_change,
-        )
-        .await?;
-        let named = format!("metadata.name={lease}");
-        watch_kind::<Lease>(
-            world,
-            cluster,
-            &mut watches,
-            &log,
-            WatchParams::default().fields(&named),
-            leader_change,
-        )
-        .await?;
-        let of_route = format!("{}={service}", labels::SLICE_SERVICE);
-        watch_kind::<EndpointSlice>(
-            world,
-            cluster,
-            &mut watches,
-            &log,
-            WatchParams::default().labels(&of_route),
-            slice_change,
-        )
-        .await?;
+        // Watch the pods first, because the slices are compared with them.
+        let members = WatchParams::default().labels(&format!("{}={}", labels::CLUSTER, cluster.name));
+        watch_kind(world.api(&cluster.namespace), &mut watches, &log, members, pod_change).await?;
+        let record = WatchParams::default().fields(&format!("metadata.name={lease}"));
+        watch_kind(world.api(&cluster.namespace), &mut watches, &log, record, leader_change).await?;
+        let slices = WatchParams::default().labels(&format!("{}={service}", labels::SLICE_SERVICE));
+        watch_kind(world.api(&cluster.namespace), &mut watches, &log, slices, slice_change).await?;
         let history = Self { log, _watches: watches };
         ensure!(
             history.lock()?.events.iter().any(|event| matches!(event.change, Change::Slice { .. })),
@@ -130,14 +105,14 @@ impl ObjectHistory {
         Ok(log)
     }
 
-    fn in_order(&self) -> Result<Vec<Event>> {
+    fn in_order(&self) -> Result<Vec<VersionedChange>> {
         let mut events = self.lock()?.events.clone();
         // The sort is stable: of the objects that existed at the start, pods stay first.
         events.sort_by_key(|event| event.version);
         Ok(events)
     }
 
-    /// Where `pgwrite` leads by the last change that arrived.
+    /// Returns the current endpoints of `pgwrite`, as far as the watch has delivered them.
     pub(crate) fn write_endpoints(&self) -> Result<BTreeSet<Endpoint>> {
         let mut slices: BTreeMap<String, Vec<Endpoint>> = BTreeMap::new();
         for event in self.in_order()? {
@@ -148,12 +123,13 @@ impl ObjectHistory {
         Ok(slices.into_values().flatten().collect())
     }
 
-    /// Every endpoint that led to no running pod with its UID and address, and for how long.
-    pub(crate) fn stale_endpoints(&self) -> Result<Vec<Stale>> {
+    /// Returns every endpoint that at some time matched no running pod by UID and address.
+    pub(crate) fn stale_endpoints(&self) -> Result<Vec<StaleEndpoint>> {
         Ok(find_stale(&self.in_order()?, Instant::now()))
     }
 
-    /// Who led when this pod began to leave, empty when nobody did; none while the pod stays.
+    /// Returns who led when this pod began to terminate: an empty name if there was no leader, and `None` if
+    /// the pod is not terminating yet.
     pub(crate) fn leader_when_leaving(&self, pod: &str) -> Result<Option<String>> {
         leader_when_leaving(&self.in_order()?, pod)
     }
@@ -161,23 +137,15 @@ impl ObjectHistory {
 
 /// Lists the objects of one kind, and watches them from that version on.
 async fn watch_kind<K>(
-    world: &World,
-    cluster: &Cluster,
+    objects: Api<K>,
     watches: &mut JoinSet<()>,
     log: &Arc<Mutex<EventLog>>,
     what: WatchParams,
     change: fn(&K, bool) -> Result<Change>,
 ) -> Result<()>
 where
-    K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
-        + Clone
-        + std::fmt::Debug
-        + DeserializeOwned
-        + Send
-        + 'static,
-    K::DynamicType: Default,
+    K: kube::Resource + Clone + std::fmt::Debug + DeserializeOwned + Send + 'static,
 {
-    let objects: Api<K> = world.api(&cluster.namespace);
     let list = ListParams {
         label_selector: what.label_selector.clone(),
         field_selector: what.field_selector.clone(),
@@ -189,7 +157,7 @@ where
         let change = change(object, false)?;
         let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
         // Version 0 sorts objects that existed at the start before all changes.
-        log.events.push(Event { version: 0, received: Instant::now(), change });
+        log.events.push(VersionedChange { version: 0, received: Instant::now(), change });
     }
     let log = Arc::clone(log);
     watches.spawn(async move {
@@ -221,7 +189,7 @@ where
             WatchEvent::Error(status) => bail!("{status:?}"),
         };
         let version = object.resource_version().and_then(|version| version.parse().ok());
-        let event = Event {
+        let event = VersionedChange {
             version: version.context("an object's version is no number")?,
             received: Instant::now(),
             change: change(&object, gone)?,
@@ -231,7 +199,7 @@ where
     Ok(())
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "as the others")]
+#[expect(clippy::unnecessary_wraps, reason = "`watch_kind` takes a fallible function")]
 fn pod_change(pod: &Pod, gone: bool) -> Result<Change> {
     let status = pod.status.as_ref();
     let phase = status.and_then(|status| status.phase.as_deref());
@@ -247,7 +215,7 @@ fn pod_change(pod: &Pod, gone: bool) -> Result<Change> {
     })
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "as the others")]
+#[expect(clippy::unnecessary_wraps, reason = "`watch_kind` takes a fallible function")]
 fn slice_change(slice: &EndpointSlice, gone: bool) -> Result<Change> {
     let mut endpoints = Vec::new();
     for endpoint in slice.endpoints.iter().flatten().filter(|_| !gone) {
@@ -258,15 +226,13 @@ fn slice_change(slice: &EndpointSlice, gone: bool) -> Result<Change> {
 }
 
 fn leader_change(lease: &Lease, gone: bool) -> Result<Change> {
-    let text = lease.annotations().get(labels::RECORD).filter(|_| !gone);
-    let record: Option<Record> =
-        text.map(|text| serde_json::from_str(text).context("read the record")).transpose()?;
+    let record = record_of((!gone).then_some(lease))?;
     Ok(Change::Leader { name: record.and_then(|record| Some(record.leader?.name.0)) })
 }
 
-fn find_stale(events: &[Event], until: Instant) -> Vec<Stale> {
-    // The agent knows its address before the kubelet reports it to the API server. Until then the first address that is
-    // reported later counts.
+fn find_stale(events: &[VersionedChange], until: Instant) -> Vec<StaleEndpoint> {
+    // The agent knows its address before the kubelet reports it to the API server. So while a pod has no
+    // address, assume the first one that is reported for it later.
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();
     for event in events {
         if let Change::Pod { uid, state: Some(PodState { ip: Some(ip), .. }), .. } = &event.change {
@@ -290,7 +256,7 @@ fn find_stale(events: &[Event], until: Instant) -> Vec<Stale> {
             }
             Change::Leader { .. } => continue,
         }
-        // The objects that existed at the start are one state, so only the last of them is judged.
+        // The objects that existed at the start form one state, so check only after the last of them.
         if events.get(index + 1).is_some_and(|next| next.version == 0) {
             continue;
         }
@@ -305,7 +271,7 @@ fn find_stale(events: &[Event], until: Instant) -> Vec<Stale> {
             let lasts = wrong.contains(endpoint);
             if !lasts {
                 let lasted = event.received.saturating_duration_since(*begun);
-                found.push(Stale { endpoint: endpoint.clone(), lasted });
+                found.push(StaleEndpoint { endpoint: endpoint.clone(), lasted });
             }
             lasts
         });
@@ -315,13 +281,13 @@ fn find_stale(events: &[Event], until: Instant) -> Vec<Stale> {
     }
     let lasting = since.into_iter().map(|(endpoint, begun)| {
         let lasted = until.saturating_duration_since(begun);
-        Stale { endpoint, lasted }
+        StaleEndpoint { endpoint, lasted }
     });
     found.extend(lasting);
     found
 }
 
-fn leader_when_leaving(events: &[Event], pod: &str) -> Result<Option<String>> {
+fn leader_when_leaving(events: &[VersionedChange], pod: &str) -> Result<Option<String>> {
     let mut leader = None;
     for event in events {
         match &event.change {
@@ -341,9 +307,9 @@ fn leader_when_leaving(events: &[Event], pod: &str) -> Result<Option<String>> {
 mod tests {
     use super::*;
 
-    fn events(changes: &[(u64, Change)]) -> Vec<Event> {
+    fn events(changes: &[(u64, Change)]) -> Vec<VersionedChange> {
         let start = Instant::now();
-        let event = |(version, change): &(u64, Change)| Event {
+        let event = |(version, change): &(u64, Change)| VersionedChange {
             version: *version,
             received: start + Duration::from_secs(*version),
             change: change.clone(),
@@ -401,7 +367,7 @@ mod tests {
         let start = [(0, pod("a", Some("10.0.0.1"))), (0, slice(&[("10.0.0.1", "a")]))];
         let with = |more: &[(u64, Change)]| stale_endpoints(&[&start[..], more].concat());
         assert_eq!(with(&[(2, gone("a")), (5, slice(&[]))]), [("10.0.0.1".to_owned(), 3)]);
-        // The address lives on in another pod: comparing addresses alone would not see it.
+        // Another pod reuses the address, which a comparison of addresses alone would miss.
         assert_eq!(with(&[(2, gone("a")), (3, pod("b", Some("10.0.0.1")))]).len(), 1);
         assert_eq!(with(&[(2, leaving("a", "10.0.0.1", true)), (3, slice(&[]))]).len(), 1);
         assert_eq!(with(&[(2, pod("a", Some("10.0.0.9")))]), [("10.0.0.1".to_owned(), 98)]);

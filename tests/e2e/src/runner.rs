@@ -10,19 +10,18 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::scenarios::backup::speed;
 use crate::scenarios::{SCENARIOS, Scenario};
-use crate::world::World;
+use crate::world::E2eWorld;
 use crate::{bench, diagnose, faults};
 
-/// No scenario may take longer than this.
-const LIMIT: Duration = Duration::from_secs(1200);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// End-to-end tests on a real Kubernetes.
 #[derive(Parser)]
 #[command(name = "matriarch-e2e", args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    task: Option<Task>,
-    /// Only scenarios whose name contains one of these.
+    task: Option<Benchmark>,
+    /// Runs only the scenarios whose name contains one of these words.
     names: Vec<String>,
     /// Lists the scenarios.
     #[arg(long)]
@@ -46,7 +45,7 @@ pub(crate) struct Arguments {
 
 /// Benchmarks that run instead of the scenarios.
 #[derive(clap::Subcommand)]
-enum Task {
+enum Benchmark {
     /// Measures how long clients cannot write when the primary fails.
     Failover(Box<bench::Arguments>),
     /// Measures a backup against pgBackRest run by hand, and what archiving costs pgbench.
@@ -67,7 +66,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
     if chosen.is_empty() {
         bail!("no scenario is called {:?}; --list shows them", arguments.names);
     }
-    let world = World::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
+    let world = E2eWorld::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
     let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     let rounds = usize::try_from(arguments.repeat)?;
     for scenario in std::iter::repeat_n(&chosen, rounds).flatten() {
@@ -78,16 +77,16 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
         println!("RUN   {:<20} {}", scenario.name, scenario.about);
         let start = Instant::now();
-        let outcome = match tokio::time::timeout(LIMIT, (scenario.run)(&world)).await {
+        let outcome = match tokio::time::timeout(SCENARIO_TIMEOUT, (scenario.run)(&world)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(anyhow::anyhow!("not finished within {LIMIT:?}")),
+            Err(_) => Err(anyhow::anyhow!("not finished within {SCENARIO_TIMEOUT:?}")),
         };
         let seconds = start.elapsed().as_secs_f64();
         match outcome {
             Ok(()) => {
                 println!("OK    {:<20} {seconds:.1} s", scenario.name);
                 passed += 1;
-                faults::mend(&world).await?;
+                faults::end_all(&world).await?;
                 for when in world.slow_periods.take() {
                     diagnose::explain(&world, &when).await;
                 }
@@ -95,9 +94,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
             Err(error) => {
                 println!("FAIL  {:<20} {seconds:.1} s: {error:#}", scenario.name);
                 failed += 1;
-                // Without the API server nothing can be shown, so faults end first.
-                if let Err(error) = faults::mend(&world).await {
-                    println!("      and mending failed: {error:#}");
+                // End the faults first, because the diagnostics need the API server.
+                if let Err(error) = faults::end_all(&world).await {
+                    println!("      and ending the faults failed: {error:#}");
                 }
                 diagnose::dump(&world).await;
                 if arguments.keep {
@@ -116,34 +115,31 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
             }
         }
     }
-    if skipped > 0 {
-        println!("{passed} passed, {failed} failed, {skipped} skipped");
-    } else {
-        println!("{passed} passed, {failed} failed");
-    }
+    let skipped = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
+    println!("{passed} passed, {failed} failed{skipped}");
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs a benchmark, and cleans up after it.
-async fn measure(arguments: &Arguments, task: &Task) -> Result<()> {
-    if let Task::Failover(what) = task
-        && bench::needs_no_cluster(what)
+async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
+    if let Benchmark::Failover(what) = task
+        && what.table
     {
         return bench::print_report(what);
     }
-    let world = World::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
+    let world = E2eWorld::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
     let measurement = async {
         match task {
-            Task::Failover(what) => bench::run(&world, what).await,
-            Task::BackupSpeed(what) => speed::measure(&world, what).await,
+            Benchmark::Failover(what) => bench::run(&world, what).await,
+            Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
         }
     };
     let outcome = tokio::select! {
         outcome = measurement => outcome,
         signal = interrupted() => Err(anyhow::anyhow!("ended by {signal}")),
     };
-    if let Err(error) = faults::mend(&world).await {
-        eprintln!("error: mending: {error:#}");
+    if let Err(error) = faults::end_all(&world).await {
+        eprintln!("error: ending the faults: {error:#}");
     }
     for namespace in world.namespaces() {
         if let Err(error) = world.remove_namespace(&namespace).await {
@@ -153,7 +149,7 @@ async fn measure(arguments: &Arguments, task: &Task) -> Result<()> {
     outcome
 }
 
-/// Waits for a signal that ends the program, so that the faults of a series can be ended first: a node must not stay
+/// Waits for SIGINT or SIGTERM. The caller then ends the active faults before it exits, so that no node stays
 /// without power.
 async fn interrupted() -> &'static str {
     let wait = async |kind| match signal(kind) {

@@ -1,4 +1,5 @@
-//! All scenarios, the basic ones first, since later ones rely on what they show.
+//! Lists all scenarios. The basic ones come first, because the later ones rely on the behavior that they
+//! check.
 
 mod addresses;
 pub(crate) mod backup;
@@ -36,18 +37,18 @@ use anyhow::Result;
 use futures::future::LocalBoxFuture;
 
 use crate::faults::Fault;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 pub(crate) struct Scenario {
-    /// Its name on the command line.
+    /// The name on the command line.
     pub(crate) name: &'static str,
-    /// What it shows.
+    /// The description that `--list` prints.
     pub(crate) about: &'static str,
-    /// Whether CI runs it.
     pub(crate) in_ci: bool,
-    /// Whether it breaks nodes, processes or the API server.
+    /// Whether the scenario uses commands of the rig, for example to break nodes, processes or the API
+    /// server.
     pub(crate) needs_rig: bool,
-    pub(crate) run: for<'a> fn(&'a World) -> LocalBoxFuture<'a, Result<()>>,
+    pub(crate) run: for<'a> fn(&'a E2eWorld) -> LocalBoxFuture<'a, Result<()>>,
 }
 
 macro_rules! scenario {
@@ -86,19 +87,19 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| failover::cut_from_peers(world)),
     scenario!("agent-frozen", "the primary's agent stopped beside a healthy PostgreSQL", rig: true,
         |world| failover::run_fault(world, Fault::AgentFrozen)),
-    scenario!("pod-frozen", "every process of the primary stopped, and let go on after the failover", rig: true,
+    scenario!("pod-frozen", "every process of the primary stopped, and resumed after the failover", rig: true,
         |world| failover::run_fault(world, Fault::PodFrozen)),
     scenario!("switchover", "the primary is asked to switch over", rig: false,
         |world| failover::run_fault(world, Fault::Switchover)),
     scenario!("deleted-without-operator", "the primary's pod deleted while the operator is down", rig: false,
         |world| failover::run_fault(world, Fault::DeleteOperatorDown)),
-    scenario!(long "operator-down", "the same with the operator scaled to 0", rig: false,
+    scenario!(long "operator-down", "kill -9 of the primary's postmaster while the operator is scaled to 0", rig: false,
         |world| control::operator_down(world)),
     scenario!("api-stopped", "60 s without the API server: writes go on, no role changes", rig: true,
         |world| control::api_stopped(world)),
     scenario!("record-deleted", "the record deleted by hand: the operator puts it back from what all members keep", rig: false,
         |world| record::deleted(world)),
-    scenario!(long "record-restored-by-hand", "the same without the operator: people put it back", rig: false,
+    scenario!(long "record-restored-by-hand", "the record deleted while the operator is down, and restored by hand", rig: false,
         |world| record::restored_by_hand(world)),
     scenario!("rights", "what a member's token must not do", rig: false, |world| rights::member_token(world)),
     scenario!("scaling", "3, 4, 2, 3 members under load", rig: false, |world| lifecycle::scaling(world)),
@@ -106,7 +107,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| control::operator_upgraded(world)),
     scenario!("bad-input", "manifests that are refused, each with its message", rig: false,
         |world| input::refused(world)),
-    scenario!("corrections", "mistakes before the first primary: each is told, and corrected by an edit", rig: true,
+    scenario!("corrections", "mistakes before the first primary: each is reported, and corrected by an edit", rig: true,
         |world| first_primary::corrected(world)),
     scenario!("bad-parameter", "a parameter that only PostgreSQL refuses", rig: false,
         |world| rollout::bad_parameter(world)),
@@ -136,7 +137,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| retain::adopted(world)),
     scenario!("stop-and-start", "scaled to 0 under load, and started with one member and with three", rig: true,
         |world| lifecycle::stop_and_start(world, "continue")),
-    scenario!(long "stop-with-block", "the same with whenShort: block", rig: true,
+    scenario!(long "stop-with-block", "scaled to 0 and started again, with whenShort: block", rig: true,
         |world| lifecycle::stop_and_start(world, "block")),
     scenario!(long "kubectl", "kubectl diff shows no drift, and kubectl rollout restart replaces the members", rig: true,
         |world| lifecycle::use_kubectl(world)),
@@ -162,7 +163,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| outdated::scaled_again(world)),
     scenario!(long "arbitrary-user", "a user without a passwd entry: formed, cloned, failed over", rig: false,
         |world| modes::arbitrary_user(world)),
-    scenario!(long "asynchronous", "without a quorum: a bounded loss, and it is told", rig: true,
+    scenario!(long "asynchronous", "without a quorum: the loss is limited and reported", rig: true,
         |world| modes::asynchronous(world)),
     scenario!(long "block", "without any standby writes wait, reads go on, and nothing is lost", rig: false,
         |world| block::without_standbys(world)),

@@ -1,68 +1,59 @@
-//! Reads everything that names a primary at one time, and compares it.
+//! Reads all objects that name a cluster's primary (pods, record, EndpointSlices, status), and compares them.
 
 use std::fmt;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use api::PostgresClusterStatus;
 use api::names::{self, labels};
 use ha::Record;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// A member's pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
-    /// Name of the pod.
+pub(crate) struct MemberPod {
     pub(crate) name: String,
-    /// UID of the pod.
     pub(crate) uid: String,
-    /// Its address, once it has one.
     pub(crate) ip: Option<String>,
     pub(crate) node: Option<String>,
-    /// The label `role`.
+    /// The value of the label `role`.
     pub(crate) role: Option<String>,
-    /// Whether it is ready.
     pub(crate) ready: bool,
-    /// Whether it is being deleted.
     pub(crate) terminating: bool,
-    /// How often its container was restarted.
     pub(crate) restarts: i32,
-    /// The container's identifier with the runtime.
+    /// The container runtime's ID of the PostgreSQL container.
     pub(crate) container: Option<String>,
-    /// Image of PostgreSQL in the pod's spec.
+    /// The PostgreSQL image in the pod's spec.
     pub(crate) image: Option<String>,
-    /// What keeps the container from running.
+    /// The reason why the container is not running.
     pub(crate) waiting: Option<String>,
 }
 
 /// The endpoints of one Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Route {
-    /// Address and UID of the pod it belongs to.
+pub(crate) struct ServiceRoute {
+    /// The address and the pod UID of each endpoint.
     pub(crate) endpoints: Vec<(String, Option<String>)>,
-    /// The epoch that wrote it.
+    /// The epoch of the leader that wrote the EndpointSlice.
     pub(crate) epoch: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Snapshot {
-    /// The members' pods by name.
-    pub(crate) members: Vec<Member>,
+pub(crate) struct ClusterSnapshot {
+    pub(crate) members: Vec<MemberPod>,
     pub(crate) record: Option<Record>,
-    /// Where `pgwrite` leads.
-    pub(crate) write: Route,
-    /// Where `pgread` leads.
-    pub(crate) read: Route,
-    /// The PostgresCluster.
+    pub(crate) write: ServiceRoute,
+    pub(crate) read: ServiceRoute,
     pub(crate) cluster: Option<api::PostgresCluster>,
 }
 
-impl Snapshot {
-    pub(crate) async fn read(world: &World, namespace: &str, name: &str) -> Result<Self> {
+impl ClusterSnapshot {
+    pub(crate) async fn read(world: &E2eWorld, namespace: &str, name: &str) -> Result<Self> {
         let clusters: Api<api::PostgresCluster> = world.api(namespace);
         let pods: Api<Pod> = world.api(namespace);
         let leases: Api<Lease> = world.api(namespace);
@@ -74,12 +65,10 @@ impl Snapshot {
         let services = cluster.as_ref().map(|cluster| &cluster.spec.services);
         let write = services.and_then(|services| services.write.name.clone());
         let read = services.and_then(|services| services.read.name.clone());
-        let record = lease
-            .and_then(|lease| lease.annotations().get(labels::RECORD).cloned())
-            .map(|text| serde_json::from_str(&text).context("read the record"))
-            .transpose()?;
-        let members: Vec<Member> = pods.items.iter().map(Member::from).collect();
-        // With dual stack, only the pods' first family is compared here. The scenario `addresses` checks both.
+        let record = record_of(lease.as_ref())?;
+        let members: Vec<MemberPod> = pods.items.iter().map(MemberPod::from).collect();
+        // With dual stack, only the pods' first family is compared here. The scenario `addresses` checks
+        // both.
         let is_v6 = members.iter().filter_map(|member| member.ip.as_ref()).any(|ip| ip.contains(':'));
         let family = if is_v6 { "IPv6" } else { "IPv4" };
         Ok(Self {
@@ -92,36 +81,48 @@ impl Snapshot {
         })
     }
 
-    /// The recorded leader's name.
     pub(crate) fn leader(&self) -> Option<&str> {
         self.record.as_ref()?.leader.as_ref().map(|leader| leader.name.0.as_str())
     }
 
-    /// The member of this name.
-    pub(crate) fn member(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member(&self, name: &str) -> Option<&MemberPod> {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// The recorded leader's pod.
-    pub(crate) fn leader_pod(&self) -> Result<&Member> {
+    pub(crate) fn leader_pod(&self) -> Result<&MemberPod> {
         let leader = self.leader().context("the record names no leader")?;
         self.member(leader).with_context(|| format!("the record names {leader}, which has no pod: {self}"))
     }
 
-    /// Members that are not the leader.
-    pub(crate) fn standbys(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = &MemberPod> {
         let leader = self.leader().map(str::to_owned);
         self.members.iter().filter(move |member| Some(&member.name) != leader.as_ref())
     }
 
-    /// A condition: status, reason and message.
-    pub(crate) fn condition(&self, kind: &str) -> Option<(String, String, String)> {
-        let status = self.cluster.as_ref()?.status.as_ref()?;
-        let condition = status.conditions.iter().find(|condition| condition.type_ == kind)?;
-        Some((condition.status.clone(), condition.reason.clone(), condition.message.clone()))
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        self.record.as_ref().map(|record| record.epoch.0)
     }
 
-    /// Why record, label, `pgwrite` and status do not name the same running primary; none when they do.
+    pub(crate) fn status(&self) -> Option<&PostgresClusterStatus> {
+        self.cluster.as_ref()?.status.as_ref()
+    }
+
+    pub(crate) fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.status()?.conditions.iter().find(|condition| condition.type_ == type_)
+    }
+
+    pub(crate) fn ensure_same_leader(&self, before: &Self) -> Result<()> {
+        ensure!(self.leader() == before.leader(), "the leader changed: {before} became {self}");
+        Ok(())
+    }
+
+    pub(crate) fn ensure_no_failover_since(&self, before: &Self) -> Result<()> {
+        ensure!(self.epoch() == before.epoch(), "the epoch changed: {before} became {self}");
+        self.ensure_same_leader(before)
+    }
+
+    /// Describes how record, label, `pgwrite` and status differ on the primary. Returns `None` if they all
+    /// name the same running primary.
     pub(crate) fn disagreement(&self) -> Option<String> {
         let Some(record) = &self.record else { return Some("there is no record".to_owned()) };
         let Some(leader) = &record.leader else { return Some("the record names no leader".to_owned()) };
@@ -134,29 +135,20 @@ impl Snapshot {
         if record.fence_xid.is_none() {
             return Some(format!("epoch {} is not open yet", record.epoch));
         }
-        let labelled: Vec<&str> = self
-            .members
-            .iter()
-            .filter(|member| member.role.as_deref() == Some(labels::ROLE_MASTER))
-            .map(|member| member.name.as_str())
-            .collect();
+        let masters = self.members.iter().filter(|it| it.role.as_deref() == Some(labels::ROLE_MASTER));
+        let labelled: Vec<&str> = masters.map(|member| member.name.as_str()).collect();
         if labelled != [primary.name.as_str()] {
             return Some(format!("role=master is on {labelled:?}, the leader is {}", primary.name));
         }
         let expected = primary.ip.clone().map(|ip| (ip, Some(primary.uid.clone())));
-        if self.write.endpoints.iter().cloned().map(Some).collect::<Vec<_>>() != [expected] {
-            return Some(format!(
-                "pgwrite leads to {:?}, the leader is {:?}",
-                self.write.endpoints, primary.ip
-            ));
+        let ServiceRoute { endpoints, epoch } = &self.write;
+        if endpoints.iter().cloned().map(Some).collect::<Vec<_>>() != [expected] {
+            return Some(format!("pgwrite leads to {endpoints:?}, the leader is {:?}", primary.ip));
         }
-        if self.write.epoch != Some(record.epoch.0) {
-            return Some(format!(
-                "pgwrite was written in epoch {:?}, now is {}",
-                self.write.epoch, record.epoch
-            ));
+        if *epoch != Some(record.epoch.0) {
+            return Some(format!("pgwrite was written in epoch {epoch:?}, now is {}", record.epoch));
         }
-        let status = self.cluster.as_ref().and_then(|cluster| cluster.status.clone()).unwrap_or_default();
+        let status = self.status().cloned().unwrap_or_default();
         if status.master.as_deref() != Some(&primary.name) {
             return Some(format!("status.master is {:?}, the leader is {}", status.master, primary.name));
         }
@@ -166,8 +158,8 @@ impl Snapshot {
         None
     }
 
-    /// Why the cluster is not whole; none when it is. Then all members are ready and labelled, and all standbys are in
-    /// the only electorate and in `pgread`.
+    /// Describes why the cluster is not whole, or returns `None`. In a whole cluster all members are ready
+    /// and labeled, and all standbys are in `pgread` and in the record's only electorate.
     pub(crate) fn deficiency(&self, instances: usize) -> Option<String> {
         if let Some(text) = self.disagreement() {
             return Some(text);
@@ -188,7 +180,8 @@ impl Snapshot {
             return Some(format!("{} electorates in the record", record.electorates.len()));
         }
         let electors = record.electorates.iter().flat_map(|electorate| &electorate.members).count();
-        // With a lease in the record nobody counts acknowledgements, so the electorate is empty.
+        // A record with a lease means asynchronous mode, where no commit waits for standbys and the
+        // electorate is empty.
         let wanted = if record.lease_millis.is_some() { 0 } else { instances.saturating_sub(1) };
         if electors != wanted {
             return Some(format!("{electors} members in the electorate, wanted {wanted}"));
@@ -204,7 +197,7 @@ impl Snapshot {
     }
 }
 
-impl fmt::Display for Snapshot {
+impl fmt::Display for ClusterSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for member in &self.members {
             write!(
@@ -233,16 +226,17 @@ impl fmt::Display for Snapshot {
             }
             None => f.write_str("no record ")?,
         }
-        let addresses = |route: &Route| route.endpoints.iter().map(|(ip, _)| ip.clone()).collect::<Vec<_>>();
+        let addresses =
+            |route: &ServiceRoute| route.endpoints.iter().map(|(ip, _)| ip.clone()).collect::<Vec<_>>();
         write!(f, "pgwrite{:?} pgread{:?}", addresses(&self.write), addresses(&self.read))?;
-        if let Some(status) = self.cluster.as_ref().and_then(|cluster| cluster.status.as_ref()) {
+        if let Some(status) = self.status() {
             write!(f, " status[{:?} master {:?} epoch {:?}]", status.phase, status.master, status.epoch)?;
         }
         Ok(())
     }
 }
 
-impl From<&Pod> for Member {
+impl From<&Pod> for MemberPod {
     fn from(pod: &Pod) -> Self {
         let status = pod.status.as_ref();
         let containers = status.and_then(|status| status.container_statuses.as_ref());
@@ -271,11 +265,24 @@ impl From<&Pod> for Member {
     }
 }
 
-async fn route(world: &World, namespace: &str, service: &str, family: &str) -> Result<Route> {
-    let slices: Api<EndpointSlice> = world.api(namespace);
-    let selector = format!("{}={service}", labels::SLICE_SERVICE);
-    let slices = slices.list(&ListParams::default().labels(&selector)).await?;
-    let mut route = Route::default();
+/// Parses the record in a cluster's Lease. Returns `None` if the Lease or its annotation is missing.
+pub(crate) fn record_of(lease: Option<&Lease>) -> Result<Option<Record>> {
+    let text = lease.and_then(|lease| lease.annotations().get(labels::RECORD));
+    text.map(|text| serde_json::from_str(text).context("read the record")).transpose()
+}
+
+pub(crate) async fn slices_of(
+    world: &E2eWorld,
+    namespace: &str,
+    service: &str,
+) -> Result<Vec<EndpointSlice>> {
+    let selector = ListParams::default().labels(&format!("{}={service}", labels::SLICE_SERVICE));
+    Ok(world.api(namespace).list(&selector).await?.items)
+}
+
+async fn route(world: &E2eWorld, namespace: &str, service: &str, family: &str) -> Result<ServiceRoute> {
+    let slices = slices_of(world, namespace, service).await?;
+    let mut route = ServiceRoute::default();
     for slice in slices.into_iter().filter(|slice| slice.address_type == family) {
         let epoch = slice.annotations().get(labels::SLICE_EPOCH).and_then(|text| text.parse().ok());
         route.epoch = route.epoch.max(epoch);

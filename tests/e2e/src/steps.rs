@@ -6,25 +6,30 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, HEAL};
+use crate::cluster::{Cluster, HEAL_TIMEOUT, merge};
 use crate::faults::exec;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// Runs a statement on the leader, as superuser in the application's database.
-pub(crate) async fn sql(world: &World, cluster: &Cluster, statement: &str) -> Result<String> {
-    sql_on(world, cluster, cluster.look(world).await?.leader().context("nobody leads")?, statement).await
+pub(crate) async fn sql(world: &E2eWorld, cluster: &Cluster, statement: &str) -> Result<String> {
+    sql_on(world, cluster, &cluster.leader(world).await?, statement).await
 }
 
-/// The same on any member.
-pub(crate) async fn sql_on(world: &World, cluster: &Cluster, pod: &str, statement: &str) -> Result<String> {
+/// Runs a statement on this member, as superuser in the application's database.
+pub(crate) async fn sql_on(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    pod: &str,
+    statement: &str,
+) -> Result<String> {
     let command = ["psql", "--username=postgres", "--dbname=app", "-XqAtc", statement];
     Ok(exec(world, &cluster.namespace, pod, &command).await?.trim().to_owned())
 }
 
-/// Connects from a member's pod with the application's Secret, `sslmode=verify-full` and these options of libpq. Returns
-/// whether the server is a standby.
-pub(crate) async fn connect_verified(world: &World, cluster: &Cluster, options: &str) -> Result<bool> {
+/// Connects from a member's pod with the application's Secret, `sslmode=verify-full` and these libpq options.
+/// Returns whether the server is a standby.
+pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, options: &str) -> Result<bool> {
     let app = world.api::<Secret>(&cluster.namespace).get(&api::names::app_secret(&cluster.name)).await?;
     let text =
         |key| anyhow::Ok(str::from_utf8(&app.data.as_ref().and_then(|it| it.get(key)).context(key)?.0)?);
@@ -35,16 +40,17 @@ pub(crate) async fn connect_verified(world: &World, cluster: &Cluster, options: 
     Ok(exec(world, &cluster.namespace, &api::names::pod(&cluster.name, 0), &command).await?.trim() == "t")
 }
 
-/// Waits until a condition of the present spec has this status and these words in its message, and prints it.
+/// Waits until a condition of the current generation has this status and these words in its message, and
+/// prints it.
 pub(crate) async fn expect_condition(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
     type_: &str,
     status: &str,
     words: &str,
 ) -> Result<()> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
-    let (message, _) = wait::until(&format!("{type_} is {status} with {words:?}"), HEAL, async || {
+    let message = wait::until(&format!("{type_} is {status} with {words:?}"), HEAL_TIMEOUT, async || {
         let object = clusters.get(&cluster.name).await?;
         let conditions = object.status.unwrap_or_default().conditions;
         let current = conditions
@@ -58,12 +64,27 @@ pub(crate) async fn expect_condition(
     Ok(())
 }
 
-/// Creates a Secret with these texts, or replaces them.
-pub(crate) async fn set_secret(world: &World, namespace: &str, name: &str, data: &Value) -> Result<()> {
+/// Creates or updates a Secret with this `stringData`.
+pub(crate) async fn set_secret(world: &E2eWorld, namespace: &str, name: &str, data: &Value) -> Result<()> {
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data});
     let secrets = world.api::<Secret>(namespace);
     let applied =
         secrets.patch(name, &PatchParams::apply("matriarch-e2e").force(), &Patch::Apply(secret)).await;
     applied.map(drop).with_context(|| format!("write the Secret {name}"))
+}
+
+/// Adds to a pod spec the settings that the `restricted` Pod Security profile requires of the pod itself, and
+/// runs it as the PostgreSQL user. Fields of `spec` take precedence.
+pub(crate) fn restricted_pod_spec(spec: &Value) -> Value {
+    let mut restricted = json!({
+        "automountServiceAccountToken": false,
+        "enableServiceLinks": false,
+        "securityContext": {
+            "runAsNonRoot": true, "runAsUser": 999, "runAsGroup": 999, "fsGroup": 999,
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+    });
+    merge(&mut restricted, spec);
+    restricted
 }

@@ -1,42 +1,50 @@
-//! Waits for a condition with a deadline. The error contains what was seen last. Scenarios wait in no other way.
+//! Polls a condition until a timeout. The error contains what was seen last.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-/// Between two checks.
-const PAUSE: Duration = Duration::from_millis(100);
-/// After this time a check counts as failed.
-const LOOK: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A single check counts as failed after this time.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of one check: the value, or why it is not there yet.
-pub(crate) type Look<T> = Result<std::result::Result<T, String>>;
+pub(crate) type Check<T> = Result<std::result::Result<T, String>>;
 
-/// Checks until there is a value or the bound has passed; returns the value and how long it took.
+/// Repeats `check` until it yields a value, and fails after `timeout`.
 ///
-/// An error of one check does not end the wait, since the API server may be away on purpose.
+/// An error of one check does not end the wait, because the scenario may have stopped the API server.
 pub(crate) async fn until<T>(
     what: &str,
-    bound: Duration,
-    mut look: impl AsyncFnMut() -> Look<T>,
+    timeout: Duration,
+    check: impl AsyncFnMut() -> Check<T>,
+) -> Result<T> {
+    timed(what, timeout, check).await.map(|(value, _)| value)
+}
+
+/// Like [`until`], but also returns how long the wait took.
+pub(crate) async fn timed<T>(
+    what: &str,
+    timeout: Duration,
+    mut check: impl AsyncFnMut() -> Check<T>,
 ) -> Result<(T, Duration)> {
     let start = Instant::now();
     loop {
-        let seen = match tokio::time::timeout(LOOK, Box::pin(look())).await {
+        let seen = match tokio::time::timeout(CHECK_TIMEOUT, Box::pin(check())).await {
             Ok(Ok(Ok(found))) => return Ok((found, start.elapsed())),
             Ok(Ok(Err(seen))) => seen,
             Ok(Err(error)) => format!("{error:#}"),
-            Err(_) => format!("a look took longer than {LOOK:?}"),
+            Err(_) => format!("a check took longer than {CHECK_TIMEOUT:?}"),
         };
-        if start.elapsed() >= bound {
-            return Err(anyhow!("{what}: not within {bound:?}; last seen: {seen}"));
+        if start.elapsed() >= timeout {
+            return Err(anyhow!("{what}: not within {timeout:?}; last seen: {seen}"));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The result of a check without a value.
-#[expect(clippy::unnecessary_wraps, reason = "it is the last expression of a look, which may fail")]
-pub(crate) fn when(condition: bool, otherwise: impl FnOnce() -> String) -> Look<()> {
+/// Turns a condition into the result of a check. `otherwise` describes what was seen instead.
+#[expect(clippy::unnecessary_wraps, reason = "it is the last expression of a check, which may fail")]
+pub(crate) fn when(condition: bool, otherwise: impl FnOnce() -> String) -> Check<()> {
     Ok(if condition { Ok(()) } else { Err(otherwise()) })
 }

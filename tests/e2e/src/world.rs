@@ -1,53 +1,52 @@
-//! What all scenarios use: the API server, the commands of the rig, and the shared cluster.
+//! The environment that all scenarios use: the API server, the commands of the rig, and the shared cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use hyper::http;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
 
-/// Bound of any one call; the pod proxy may need to count many rows.
-const CALL: Duration = Duration::from_secs(60);
-/// Bound of any one command of the rig.
-const COMMAND: Duration = Duration::from_secs(180);
+/// Timeout of one API call. It is long because the test client may have to count many rows before it answers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(crate) struct World {
-    /// The administrator's client.
+pub(crate) struct E2eWorld {
+    /// A client with administrator rights.
     pub(crate) client: Client,
-    /// The administrator's way to the API server, for clients with other credentials.
+    /// The configuration of `client`, from which scenarios derive clients with other credentials.
     pub(crate) config: Config,
-    /// The image of the test client.
     pub(crate) client_image: String,
-    /// Root of the tree, with the examples and the charts: where the tests are run.
+    /// The root of the checkout, which holds the examples and the charts.
     pub(crate) tree: PathBuf,
     /// Faults that must be ended before the next scenario.
     pub(crate) active_faults: RefCell<ActiveFaults>,
-    /// Times in which something took longer than its target. The logs of the members are printed for them.
+    /// Periods in which something took longer than its target. The runner prints the members' logs for them.
     pub(crate) slow_periods: RefCell<Vec<Range<Timestamp>>>,
     xtask: Option<PathBuf>,
     shared: RefCell<Option<Rc<Cluster>>>,
     namespaces: RefCell<Vec<String>>,
     serial: Cell<u32>,
-    run: String,
+    run_id: String,
 }
 
-impl World {
-    /// Connects and checks that there is a cluster with the operator's CRD.
+impl E2eWorld {
+    /// Connects to the API server and checks that it answers.
     pub(crate) async fn open(kubeconfig: Option<&PathBuf>, client_image: String) -> Result<Self> {
         let file = match kubeconfig {
             Some(file) => file.clone(),
@@ -59,11 +58,11 @@ impl World {
         config.read_timeout = None;
         config.connect_timeout = Some(Duration::from_secs(3));
         let client = Client::try_from(config.clone())?;
-        tokio::time::timeout(CALL, client.apiserver_version())
+        tokio::time::timeout(CALL_TIMEOUT, client.apiserver_version())
             .await
             .context("the API server does not answer")?
             .context("ask the API server for its version")?;
-        let run = format!("{:04x}", rand::random::<u16>());
+        let run_id = format!("{:04x}", rand::random::<u16>());
         Ok(Self {
             client,
             config,
@@ -75,7 +74,7 @@ impl World {
             shared: RefCell::default(),
             namespaces: RefCell::default(),
             serial: Cell::default(),
-            run,
+            run_id,
         })
     }
 
@@ -85,13 +84,12 @@ impl World {
         println!("      {text}");
     }
 
-    /// A number that no other caller in this run got.
+    /// Returns a number that is unique within this run.
     pub(crate) fn next_number(&self) -> u32 {
         self.serial.set(self.serial.get() + 1);
         self.serial.get()
     }
 
-    /// Typed access within a namespace.
     pub(crate) fn api<K>(&self, namespace: &str) -> Api<K>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>,
@@ -100,29 +98,16 @@ impl World {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// A GET by path, as text.
+    /// Sends a GET request to the API server and returns the body.
     pub(crate) async fn get(&self, path: &str) -> Result<String> {
         let request = http::Request::get(path).body(Vec::new())?;
-        tokio::time::timeout(CALL, self.client.request_text(request))
+        tokio::time::timeout(CALL_TIMEOUT, self.client.request_text(request))
             .await
-            .with_context(|| format!("GET {path}: no answer within {CALL:?}"))?
+            .with_context(|| format!("GET {path}: no answer within {CALL_TIMEOUT:?}"))?
             .with_context(|| format!("GET {path}"))
     }
 
-    /// A GET of a page of a pod, by way of the API server.
-    pub(crate) async fn page<T: DeserializeOwned>(
-        &self,
-        namespace: &str,
-        pod: &str,
-        port: u16,
-        page: &str,
-    ) -> Result<T> {
-        let text =
-            self.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy/{page}")).await?;
-        serde_json::from_str(&text).with_context(|| format!("read {page} of {pod}: {text}"))
-    }
-
-    /// A GET of a page that a pod shows only to callers in the pod itself, where forwarded connections arrive.
+    /// Fetches a JSON page that a pod serves only on localhost, by forwarding its port.
     pub(crate) async fn page_in_pod<T: DeserializeOwned>(
         &self,
         namespace: &str,
@@ -139,11 +124,24 @@ impl World {
             stream.read_to_string(&mut answer).await?;
             anyhow::Ok(answer)
         };
-        let answer = tokio::time::timeout(CALL, asked).await.with_context(|| format!("{page} of {pod}"))?;
+        let answer =
+            tokio::time::timeout(CALL_TIMEOUT, asked).await.with_context(|| format!("{page} of {pod}"))?;
         let answer = answer.with_context(|| format!("{page} of {pod}"))?;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         ensure!(head.starts_with("HTTP/1.1 200"), "{page} of {pod}: {answer}");
         serde_json::from_str(body).with_context(|| format!("read {page} of {pod}: {body}"))
+    }
+
+    /// Deletes a pod. A grace period of 0 deletes it by force.
+    pub(crate) async fn delete_pod(&self, namespace: &str, pod: &str, grace: Option<u32>) -> Result<()> {
+        let parameters = DeleteParams { grace_period_seconds: grace, ..DeleteParams::default() };
+        let deleted = self.api::<Pod>(namespace).delete(pod, &parameters).await;
+        deleted.map(drop).with_context(|| format!("delete pod {pod}"))
+    }
+
+    /// Runs a shell script on a node of the rig.
+    pub(crate) async fn shell(&self, node: &str, script: &str) -> Result<String> {
+        self.rig(&["shell", node, "sh", "-c", script]).await
     }
 
     /// Runs a command of the rig, such as `["node", "cut", "node1"]`.
@@ -160,9 +158,9 @@ impl World {
         let xtask = self.xtask.as_ref().context("MATRIARCH_XTASK is not set; this scenario needs the rig")?;
         let mut command = tokio::process::Command::new(xtask);
         command.arg(task).args(arguments).kill_on_drop(true);
-        let output = tokio::time::timeout(COMMAND, command.output())
+        let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("{task} {arguments:?}: longer than {COMMAND:?}"))?
+            .with_context(|| format!("{task} {arguments:?}: longer than {COMMAND_TIMEOUT:?}"))?
             .with_context(|| format!("start {}", xtask.display()))?;
         ensure!(
             output.status.success(),
@@ -173,33 +171,29 @@ impl World {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Whether faults of nodes and of the API server can be made.
     pub(crate) fn has_rig(&self) -> bool {
         self.xtask.is_some()
     }
 
-    /// Names of the nodes that take pods.
     pub(crate) async fn nodes(&self) -> Result<Vec<String>> {
         let nodes = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await?;
         Ok(nodes.iter().map(ResourceExt::name_any).collect())
     }
 
-    /// A node that is none of these.
+    /// Returns a node that is not in `avoid`.
     pub(crate) async fn node_besides(&self, avoid: &[&str]) -> Result<String> {
         let nodes = self.nodes().await?;
-        match nodes.into_iter().find(|node| !avoid.contains(&node.as_str())) {
-            Some(node) => Ok(node),
-            None => bail!("no node besides {avoid:?}"),
-        }
+        let node = nodes.into_iter().find(|node| !avoid.contains(&node.as_str()));
+        node.with_context(|| format!("no node besides {avoid:?}"))
     }
 
-    /// Makes a namespace in which pods must meet `restricted`.
+    /// Creates a namespace that enforces the Pod Security profile `restricted`.
     pub(crate) async fn namespace(&self, topic: &str) -> Result<String> {
-        let name = format!("e2e-{}-{topic}-{}", self.run, self.next_number());
-        let namespace: Namespace = serde_json::from_value(serde_json::json!({
+        let name = format!("e2e-{}-{topic}-{}", self.run_id, self.next_number());
+        let namespace: Namespace = serde_json::from_value(json!({
             "metadata": {"name": name, "labels": {
                 "pod-security.kubernetes.io/enforce": "restricted",
-                "matriarch.dev/e2e": self.run,
+                "matriarch.dev/e2e": self.run_id,
             }}
         }))?;
         Api::<Namespace>::all(self.client.clone())
@@ -210,7 +204,7 @@ impl World {
         Ok(name)
     }
 
-    /// Removes a namespace and all pods in it, quickly; does not wait for the last object.
+    /// Deletes a namespace, and its pods by force. Does not wait until the namespace is gone.
     pub(crate) async fn remove_namespace(&self, name: &str) -> Result<()> {
         crate::cluster::delete_all(self, name).await?;
         let deleted =
@@ -224,26 +218,25 @@ impl World {
         Ok(())
     }
 
-    /// Namespaces that were made and not removed yet.
     pub(crate) fn namespaces(&self) -> Vec<String> {
         self.namespaces.borrow().clone()
     }
 
-    /// The cluster of three members that all scenarios without special needs share. Creates it when there is none.
+    /// Returns the three-member cluster that scenarios without special needs share, and creates it if
+    /// necessary.
     pub(crate) async fn shared(&self) -> Result<Rc<Cluster>> {
         let existing = self.shared.borrow().clone();
         if let Some(cluster) = existing {
             return Ok(cluster);
         }
         let namespace = self.namespace("shared").await?;
-        let cluster =
-            Rc::new(Cluster::from_example(self, &namespace, "minimal.yaml", &serde_json::json!({})).await?);
-        // Stored before it is whole, so that a failure shows and removes it.
+        let cluster = Rc::new(Cluster::minimal(self, &namespace, &json!({})).await?);
+        // Store the cluster before it is whole, so that the runner can remove it if the scenario fails.
         *self.shared.borrow_mut() = Some(cluster.clone());
         Ok(cluster)
     }
 
-    /// Forgets the shared cluster after a failure: the next scenario gets a new one.
+    /// Deletes the shared cluster, so that the next scenario gets a new one.
     pub(crate) async fn discard_shared(&self) -> Result<()> {
         let old = self.shared.borrow_mut().take();
         match old {
@@ -253,13 +246,26 @@ impl World {
     }
 }
 
-/// Microseconds since 1970, comparable with the client's log: all nodes of the rig share one clock.
+/// Returns the microseconds since 1970. They are comparable with the clients' logs, because all nodes of the
+/// rig share one clock.
 pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The entries of a map as text.
+pub(crate) async fn merge_patch<K>(api: &Api<K>, name: &str, change: &Value) -> kube::Result<K>
+where
+    K: Clone + DeserializeOwned + Debug,
+{
+    api.patch(name, &PatchParams::default(), &Patch::Merge(change)).await
+}
+
+#[expect(clippy::cast_precision_loss, reason = "the result is only displayed")]
+pub(crate) fn kib_to_mib(kib: u64) -> f64 {
+    kib as f64 / 1024.0
+}
+
+/// Formats a map as `key=value, ...`.
 pub(crate) fn show<K: Display, V: Display>(map: &BTreeMap<K, V>) -> String {
     map.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
 }
@@ -268,10 +274,15 @@ fn default_kubeconfig() -> Result<PathBuf> {
     if let Some(file) = std::env::var_os("KUBECONFIG") {
         return Ok(PathBuf::from(file));
     }
+    Ok(rig_directory()?.join("kubeconfig"))
+}
+
+/// Returns the directory in which the rig keeps its kubeconfig and its state.
+pub(crate) fn rig_directory() -> Result<PathBuf> {
     let cache = match std::env::var_os("MATRIARCH_CACHE") {
         Some(cache) => PathBuf::from(cache),
-        None => PathBuf::from(std::env::var_os("HOME").context("neither KUBECONFIG nor HOME is set")?)
+        None => PathBuf::from(std::env::var_os("HOME").context("neither MATRIARCH_CACHE nor HOME is set")?)
             .join(".cache/matriarch"),
     };
-    Ok(cache.join(std::env::var_os("MATRIARCH_RIG").unwrap_or_else(|| "rig".into())).join("kubeconfig"))
+    Ok(cache.join(std::env::var_os("MATRIARCH_RIG").unwrap_or_else(|| "rig".into())))
 }

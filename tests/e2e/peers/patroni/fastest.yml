@@ -1,4 +1,4 @@
-# The least that Patroni takes, and a failover at once when PostgreSQL has died.
+# The shortest times that Patroni accepts, and an immediate failover when PostgreSQL dies.
 ttl: 20
 loop_wait: 1
 retry_timeout: 3

@@ -1,10 +1,11 @@
-# Patroni on Kubernetes as its documentation and its example manifests have it: the Kubernetes API as the store, Endpoints
-# as the lock (the recommended mode), a Service without selector that Patroni points at the primary, rights to match, the
-# probes of the documentation. Different from the example: a volume each instead of an empty directory, one node each, the
-# usual time to shut down instead of none (which is in its favour), all started at once, rights of `restricted`.
+# Patroni on Kubernetes, following its documentation and example manifests: the Kubernetes API is the store,
+# Endpoints are the lock (the recommended mode), and Patroni points a Service without a selector at the
+# primary. RBAC and probes are the documented ones. Unlike in the example, each member has its own volume and
+# node, has the usual grace period instead of none (which favors Patroni), starts in parallel with the others,
+# and meets the Pod Security profile `restricted`.
 #
-# The program of the end-to-end tests creates these in a namespace of their own, with the ConfigMap and the Secrets that
-# they name: the first holds patroni.yml and app.sql from this directory.
+# The benchmark creates these objects in a new namespace, together with the ConfigMap and the Secrets that
+# they refer to. The ConfigMap holds patroni.yml and app.sql from this directory.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -37,7 +38,7 @@ subjects:
   - kind: ServiceAccount
     name: pg
 ---
-# Leads to the primary.
+# The Service for the primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -47,8 +48,8 @@ spec:
   ports:
     - port: 5432
 ---
-# Leads to the replicas. Without labels, as the next but one: the Endpoints would inherit them, and Patroni watches what
-# has them.
+# The Service for the standbys. Like pg-pods it has no labels, because its Endpoints would inherit them, and
+# Patroni watches all Endpoints with those labels.
 apiVersion: v1
 kind: Service
 metadata:
@@ -58,7 +59,7 @@ spec:
   ports:
     - port: 5432
 ---
-# Keeps the Endpoints of this name, in which the configuration is, from being collected.
+# This Service keeps Kubernetes from deleting the Endpoints pg-config, which hold Patroni's configuration.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,7 +68,7 @@ metadata:
 spec:
   clusterIP: None
 ---
-# Host names of the members.
+# The headless Service gives the members their host names.
 apiVersion: v1
 kind: Service
 metadata:
@@ -121,8 +122,8 @@ spec:
             - {name: http, containerPort: 8008}
           resources:
             requests: {memory: 128Mi}
-          # Not in the example: without it the probe of liveness may end a container between initdb and the making of the role
-          # for replication, and the cluster never forms.
+          # The example has no startup probe. Without one, the liveness probe may kill the container between
+          # initdb and the creation of the replication role, and the cluster never forms.
           startupProbe:
             httpGet: {scheme: HTTP, path: /readiness, port: 8008}
             periodSeconds: 2
@@ -165,7 +166,7 @@ spec:
               valueFrom: {secretKeyRef: {name: pg-app, key: password}}
           volumeMounts:
             - {name: pgdata, mountPath: /var/lib/postgresql/data}
-            # A container's own /run is empty, and its root's.
+            # The container's own /run is empty and owned by root, so the socket needs a volume.
             - {name: socket, mountPath: /var/run/postgresql}
             - {name: config, mountPath: /etc/patroni, readOnly: true}
             - {name: tls, mountPath: /etc/tls, readOnly: true}
@@ -177,7 +178,7 @@ spec:
         - name: tls
           secret:
             secretName: pg
-            # PostgreSQL takes a key of root that its own group may read.
+            # PostgreSQL accepts a key that root owns and that is readable by the server's group.
             defaultMode: 0o440
             items:
               - {key: tls.crt, path: tls.crt}

@@ -1,5 +1,6 @@
-# What both settings share. Durability as ours: no commit is acknowledged before a standby has it, which Patroni calls
-# `synchronous_mode: quorum`. Parameters of PostgreSQL are those of our members, where both leave a choice.
+# The configuration that both timing settings share. As in Matriarch, no commit is acknowledged before a
+# standby has it (`synchronous_mode: quorum`). PostgreSQL's parameters equal those of Matriarch's members
+# wherever both systems allow a choice.
 scope: pg
 bootstrap:
   dcs:
@@ -47,7 +48,7 @@ postgresql:
   data_dir: /var/lib/postgresql/data/pgdata
   bin_dir: /usr/lib/postgresql/17/bin
   pgpass: /tmp/pgpass
-  # A new member need not wait for minutes until the next checkpoint is spread out.
+  # Without a fast checkpoint, a new member would wait minutes for a spread checkpoint.
   basebackup:
     - checkpoint: fast
   parameters:

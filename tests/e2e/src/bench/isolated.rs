@@ -7,10 +7,10 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::timeline;
-use crate::client::{Client, ClientOptions};
+use crate::client::{ClientOptions, ClientPod};
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Victim};
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// The writes that the isolated primary acknowledged to the client on its node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,19 +18,19 @@ use crate::world::World;
 pub(crate) struct Isolated {
     /// Acknowledgements that arrived after the cut was made.
     pub(crate) acknowledged: u64,
-    /// When the last one of them arrived, in milliseconds after the cut was made; 0 without any.
+    /// When the last acknowledgement arrived, in milliseconds after the cut, or 0 if there was none.
     pub(crate) for_ms: u64,
 }
 
 /// A client on the node of the primary that connects to the address of that primary only.
 #[derive(Debug)]
-pub(crate) struct IsolatedClient(Client);
+pub(crate) struct IsolatedClient(ClientPod);
 
 impl IsolatedClient {
-    /// Starts the client when the fault leaves the primary running on a node that is cut off; else returns none. With
-    /// `observe` it also records whether that primary is in recovery.
+    /// Starts the client if the fault cuts off the primary's node, and otherwise returns `None`. With
+    /// `observe`, the client also records whether that primary is in recovery.
     pub(crate) async fn start(
-        world: &World,
+        world: &E2eWorld,
         cluster: &Cluster,
         fault: Fault,
         victim: &Victim,
@@ -40,25 +40,22 @@ impl IsolatedClient {
             return Ok(None);
         }
         let options = ClientOptions {
-            node: Some(victim.node.clone()),
-            host: Some(cluster.member_host(&victim.pod)),
             observe: if observe { vec![cluster.member_host(&victim.pod)] } else { Vec::new() },
-            only_kept: true,
-            ..ClientOptions::default()
+            ..ClientOptions::beside(cluster, &victim.pod, Some(victim.node.clone()))
         };
-        Client::start(world, cluster, &options).await.map(|client| Some(Self(client)))
+        ClientPod::start(world, cluster, &options).await.map(|client| Some(Self(client)))
     }
 
-    /// Counts the writes that were acknowledged between the cut and its end, in microseconds since 1970. The node must
-    /// be reachable again.
-    pub(crate) async fn acknowledgements(&self, world: &World, cut: u64, mended: u64) -> Result<Isolated> {
+    /// Counts the writes that were acknowledged between `cut` and `mended`, both in microseconds since 1970.
+    /// The node must be reachable again.
+    pub(crate) async fn acknowledgements(&self, world: &E2eWorld, cut: u64, mended: u64) -> Result<Isolated> {
         self.0.stop(world).await?;
         let acks = timeline::acknowledged(&self.0.log(world).await?)?;
         Ok(count_during_cut(acks.values().flatten().copied(), cut, mended))
     }
 
     /// Returns the client, so that its log is judged with the others.
-    pub(crate) fn into_client(self) -> Client {
+    pub(crate) fn into_client(self) -> ClientPod {
         self.0
     }
 }

@@ -1,7 +1,7 @@
-//! One repetition as a line of JSON, and the file of lines.
+//! The result of one repetition as a line of JSON, and the file that holds these lines.
 //!
-//! A line is appended in one piece, flushed and never changed. A line that cannot be read, such as one that was cut off
-//! when the machine died, is left out with a warning, and the lines after it are still read.
+//! A line is appended with one write, flushed and never changed. An unreadable line, for example one that a
+//! crash truncated, is skipped with a warning.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -14,33 +14,33 @@ use serde_json::Value;
 
 use super::isolated::Isolated;
 use super::machine::Machine;
-use super::timeline::Timeline;
+use super::timeline::FaultTimeline;
 
 /// The conditions that comparable repetitions share.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Series {
     /// The name of the measured system.
     pub(crate) peer: String,
-    /// The change of the manifest, as JSON.
+    /// The merge patch for the manifest, as JSON.
     pub(crate) settings: String,
-    /// Further options as on the command line, without the dashes before them.
+    /// Other command-line options, without their leading dashes.
     pub(crate) options: Vec<String>,
 }
 
 /// The option under which an unrelated EndpointSlice changes continuously.
 pub(crate) const SLICE_CHANGES: &str = "slice-changes";
 /// The default duration, in seconds, of a fault that must cause no failover.
-pub(crate) const AWAY: u64 = 60;
+pub(crate) const DEFAULT_AWAY_S: u64 = 60;
 
-/// One repetition. Times in milliseconds.
+/// The result of one repetition.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Line {
+pub(crate) struct ResultLine {
     pub(crate) fault: String,
     /// The name of the measured system.
-    #[serde(default = "ours")]
+    #[serde(default = "default_peer")]
     pub(crate) peer: String,
-    /// The change of the manifest.
+    /// The merge patch for the manifest.
     pub(crate) settings: Value,
     /// Whether an unrelated slice changed every 500 ms (K4).
     #[serde(default)]
@@ -51,7 +51,7 @@ pub(crate) struct Line {
     /// The name of the background load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) under: Option<String>,
-    /// The duration of a fault that must cause no failover, if it differed from [`AWAY`].
+    /// The duration of a fault that must cause no failover, if it differed from [`DEFAULT_AWAY_S`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_s: Option<u64>,
     /// The fixed duration of the fault, if `--lasts` set one.
@@ -59,62 +59,65 @@ pub(crate) struct Line {
     pub(crate) lasts_s: Option<u64>,
     /// When the fault was injected.
     pub(crate) at: String,
-    /// Microseconds that a core took for a fixed piece of work just before.
+    /// How many microseconds a core took for a fixed amount of work just before the fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) work_us: Option<u64>,
-    /// The primary before.
+    /// The primary before the fault.
     pub(crate) from: String,
-    /// The primary afterwards.
+    /// The primary after the fault.
     pub(crate) to: String,
-    /// How long it took to cause the fault. `epoch_ms` includes at most this much time before the fault took effect.
+    /// How long it took to cause the fault. `epoch_ms` includes at most this much time before the fault took
+    /// effect.
     #[serde(default)]
     pub(crate) made_ms: u64,
-    /// Milliseconds from just before the fault until the record showed a new, open epoch. It is missing if no new
-    /// epoch began.
+    /// Milliseconds from just before the fault until the record showed a new, open epoch. It is missing if no
+    /// new epoch began.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
-    /// The longest time without an acknowledgement, from the fault until writes went on, by kind of connection. For a
-    /// fault that must change nothing: as long as the fault lasted.
+    /// The longest time without an acknowledgement, by kind of connection, from the fault until writes
+    /// resumed. For a fault that must cause no failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// The longest time without an acknowledgement after that, until record, labels, route and databases agreed again.
+    /// The longest time without an acknowledgement after that period, until record, labels, route and
+    /// databases agreed again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,
-    /// From the end of the fault until record, labels, route and databases agreed again.
+    /// The time from the end of the fault until record, labels, route and databases agreed again.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
-    /// The longest time after the fault in which the record, the label and the write route disagreed on the primary.
+    /// The longest time after the fault in which the record, the label and the write route disagreed on the
+    /// primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) apart_ms: Option<u64>,
-    /// Writes of the repetition that were acknowledged, found or not.
+    /// All acknowledged writes of the repetition, including lost ones.
     pub(crate) acknowledged: u64,
     /// Attempts whose outcome the clients do not know.
     pub(crate) doubtful: u64,
-    /// Acknowledged rows that are not in the database. `acknowledged` counts them, too. A failure unless the mode
-    /// allows loss.
+    /// Acknowledged rows that are not in the database. They fail the repetition unless the mode allows loss.
     pub(crate) lost: u64,
-    /// The bytes of WAL that the system reported as lost. Set only if the mode allows loss and rows were lost.
+    /// The bytes of WAL that the system reported as lost. Set only if the mode allows loss and rows were
+    /// lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_bytes: Option<i64>,
-    /// Counts the writes that an isolated primary acknowledged to a client on its node. `acknowledged` includes them.
+    /// Counts the writes that an isolated primary acknowledged to a client on its node. `acknowledged`
+    /// includes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) isolated: Option<Isolated>,
     /// The number of failed attempts, by outcome and SQLSTATE.
     #[serde(default)]
     pub(crate) failures: BTreeMap<String, u64>,
-    /// What went wrong.
+    /// Why the repetition failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
     #[serde(default)]
     pub(crate) machine: Machine,
-    /// Version of PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) postgres: Option<String>,
-    /// For the picture.
+    /// The data from which the picture is drawn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) timeline: Option<Timeline>,
+    pub(crate) timeline: Option<FaultTimeline>,
 }
 
-impl Line {
+impl ResultLine {
     pub(crate) fn series(&self) -> Series {
         let options = [
             self.slice_changes.then(|| SLICE_CHANGES.to_owned()),
@@ -136,30 +139,36 @@ impl Line {
     }
 }
 
-fn ours() -> String {
+fn default_peer() -> String {
     "matriarch".to_owned()
 }
 
-/// The content of a file.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Lines {
-    /// Every line that could be read.
-    pub(crate) lines: Vec<Line>,
+struct ResultFile {
+    lines: Vec<ResultLine>,
     /// The line number and error of each malformed line.
-    pub(crate) warnings: Vec<String>,
+    warnings: Vec<String>,
 }
 
-/// Reads the file; a file that does not exist has no lines.
+/// Like [`read`], but prints the warnings and returns only the lines.
+pub(crate) fn read_and_warn(file: &Path) -> Result<Vec<ResultLine>> {
+    let found = read(file)?;
+    for warning in &found.warnings {
+        eprintln!("warning: {warning}");
+    }
+    Ok(found.lines)
+}
+
+/// Reads the file. A file that does not exist counts as empty.
 ///
-/// # Errors
-/// If the file exists but cannot be read. Treating it as empty would restart the series.
-pub(crate) fn read(file: &Path) -> Result<Lines> {
+/// Fails if the file exists but cannot be read, because treating it as empty would restart the series.
+fn read(file: &Path) -> Result<ResultFile> {
     let opened = match File::open(file) {
         Ok(opened) => opened,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Lines::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ResultFile::default()),
         Err(error) => return Err(error).with_context(|| format!("open {}", file.display())),
     };
-    let mut found = Lines::default();
+    let mut found = ResultFile::default();
     for (number, line) in BufReader::new(opened).split(b'\n').enumerate() {
         let line = line.with_context(|| format!("read {}", file.display()))?;
         if line.iter().all(u8::is_ascii_whitespace) {
@@ -175,8 +184,8 @@ pub(crate) fn read(file: &Path) -> Result<Lines> {
     Ok(found)
 }
 
-/// Opens the file to append lines. When its last line was cut off, adds a newline first, so that the next line can be
-/// read.
+/// Opens the file for appending. If its last line is truncated, adds a newline first, so that the next line
+/// can be read.
 pub(crate) fn append_to(file: &Path) -> Result<File> {
     let open = || {
         file.parent().map_or(Ok(()), std::fs::create_dir_all)?;
@@ -194,8 +203,8 @@ pub(crate) fn append_to(file: &Path) -> Result<File> {
     open().with_context(|| format!("open {} for lines to come", file.display()))
 }
 
-/// Adds a line; it is on the disk before this returns.
-pub(crate) fn append(out: &mut File, line: &Line) -> Result<()> {
+/// Appends a line and flushes it to disk.
+pub(crate) fn append(out: &mut File, line: &ResultLine) -> Result<()> {
     let mut text = serde_json::to_vec(line).context("write a line")?;
     text.push(b'\n');
     out.write_all(&text).context("append a line")?;
@@ -206,14 +215,19 @@ pub(crate) fn append(out: &mut File, line: &Line) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn line(fault: &str) -> Line {
-        Line { fault: fault.to_owned(), peer: ours(), settings: serde_json::json!({}), ..Line::default() }
+    fn line(fault: &str) -> ResultLine {
+        ResultLine {
+            fault: fault.to_owned(),
+            peer: default_peer(),
+            settings: serde_json::json!({}),
+            ..ResultLine::default()
+        }
     }
 
     #[test]
     fn a_missing_file_is_empty_and_one_that_cannot_be_opened_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(read(&directory.path().join("none.jsonl")).unwrap(), Lines::default());
+        assert_eq!(read(&directory.path().join("none.jsonl")).unwrap(), ResultFile::default());
         // Only a missing file counts as empty. A file in place of a directory is an error.
         std::fs::write(directory.path().join("file"), "").unwrap();
         assert!(read(&directory.path().join("file/lines.jsonl")).is_err());
@@ -221,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_was_cut_off_is_told_and_spoils_no_other() {
+    fn a_truncated_line_is_reported_and_other_lines_are_read() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("not there yet/lines.jsonl");
         append(&mut append_to(&file).unwrap(), &line("one")).unwrap();
@@ -236,17 +250,17 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_the_first_form_is_read() {
+    fn a_line_without_optional_fields_is_read() {
         let text = "{\"fault\":\"delete\",\"settings\":{},\"at\":\"-\",\"from\":\"pg-0\",\"to\":\"pg-1\",\"epochMs\":7,\
                     \"gapMs\":{\"kept\":9},\"acknowledged\":1,\"doubtful\":0,\"lost\":0}";
-        let line: Line = serde_json::from_str(text).unwrap();
+        let line: ResultLine = serde_json::from_str(text).unwrap();
         assert_eq!((line.peer.as_str(), line.epoch_ms, line.longest_gap()), ("matriarch", Some(7), Some(9)));
         assert!(line.series().options.is_empty());
     }
 
     #[test]
-    fn whatever_is_asked_for_makes_a_series_of_its_own() {
-        let all = Line {
+    fn every_option_makes_a_separate_series() {
+        let all = ResultLine {
             slice_changes: true,
             more_clients: true,
             under: Some("pgbench".to_owned()),

@@ -1,49 +1,51 @@
-//! Load during a fault: other clients, a standby that lags, or pages that are not written yet.
+//! Background load during a fault: other clients, a lagging standby, or dirty pages.
 //!
-//! Every system gets the same load, from a separate pod that runs the programs of the image of the system.
+//! Every system gets the same load. It comes from a separate pod that runs the client programs of the
+//! system's image.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, LogParams, PostParams};
+use kube::api::{LogParams, PostParams};
 use serde_json::{Value, json};
 
 use super::system::System;
 use crate::cluster::Cluster;
 use crate::faults::{self, Victim};
+use crate::steps::restricted_pod_spec;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Load {
+pub(crate) enum BackgroundLoad {
     /// `pgbench` with 16 clients, before and after the fault.
     Pgbench,
-    /// The same, and one standby has replayed nothing for two minutes; it goes on when the fault is made.
+    /// Like `pgbench`, and one standby's replay is stopped for two minutes until just before the fault.
     Backlog,
-    /// 8 GB of pages that the primary has changed and not yet written.
+    /// 8 GB of dirty pages on the primary.
     DirtyPages,
 }
 
-/// For how long a standby replays nothing.
-const BEHIND: Duration = Duration::from_secs(120);
-/// For the data to be there and the load to begin; catches a hang.
-const BEGINS: Duration = Duration::from_secs(600);
-/// What a load's last preparation prints, as `pgbench` does every second.
-const READY: &str = "progress:";
+const BACKLOG_DURATION: Duration = Duration::from_secs(120);
+/// Timeout for creating the data and starting the load. Only a hang takes this long.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// A load prints this when it is running. `pgbench` does so every second.
+const READY_MARKER: &str = "progress:";
 
-/// Fills tables once, then lets clients run; when all of them have lost their connection, others follow.
+/// Fills the tables once, then runs the clients. Restarts `pgbench` when all its clients have lost their
+/// connections.
 const PGBENCH: &str = "pgbench --initialize --quiet --scale=16 \"$URI\" && for run in $(seq 1000); do \
      pgbench --no-vacuum --client=16 --jobs=2 --time=3600 --progress=1 \"$URI\"; sleep 0.1; done";
-/// Rows of 1 kB that stay in memory, since no checkpoint is due.
+/// Inserts rows of 1 kB, whose pages stay dirty because no checkpoint is due.
 const DIRTY_PAGES: &str = "psql \"$URI\" --quiet --set=ON_ERROR_STOP=1 --command='DROP TABLE IF EXISTS dirty' \
      --command='CREATE TABLE dirty (x text)' \
      --command=\"INSERT INTO dirty SELECT repeat('x', 1000) FROM generate_series(1, 7000000)\" \
      && echo progress: written && sleep 3600";
 
-impl Load {
-    /// As on the command line and in lines.
+impl BackgroundLoad {
+    /// The name on the command line and in results.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Pgbench => "pgbench",
@@ -52,7 +54,7 @@ impl Load {
         }
     }
 
-    /// Parameters of PostgreSQL that every system needs for it.
+    /// The PostgreSQL parameters that every system needs for this load.
     pub(crate) fn parameters(self) -> Value {
         match self {
             Self::Pgbench | Self::Backlog => json!({"max_wal_size": "4GB"}),
@@ -62,13 +64,14 @@ impl Load {
         }
     }
 
-    /// What the spec of a PostgresCluster needs for it.
+    /// The fields that the spec of a PostgresCluster needs for this load.
     pub(crate) fn spec(self) -> Value {
         let postgres = json!({"parameters": self.parameters()});
         if self != Self::DirtyPages {
             return json!({"postgres": postgres});
         }
-        // A standby has as many dirty pages, and all members share the memory of one machine.
+        // Use only two members, because each standby has as many dirty pages and all share the memory of one
+        // machine.
         let resources = json!({"requests": {"cpu": "100m", "memory": "1Gi"}});
         json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": {"size": "100Gi"}})
     }
@@ -76,34 +79,35 @@ impl Load {
     /// Starts the load, and returns when the fault can be caused.
     pub(crate) async fn begin<S: System>(
         self,
-        world: &World,
+        world: &E2eWorld,
         system: &S,
         victim: &Victim,
-    ) -> Result<Running> {
+    ) -> Result<LoadPod> {
         let cluster = system.cluster();
         let pod = format!("load-{}", world.next_number());
-        let running = Running { namespace: cluster.namespace.clone(), pod, behind: self == Self::Backlog };
+        let running = LoadPod { namespace: cluster.namespace.clone(), pod, behind: self == Self::Backlog };
         let pods = world.api::<Pod>(&running.namespace);
         let primary = pods.get(&victim.pod).await.context("look for the primary's image")?;
         let containers = primary.spec.map(|spec| spec.containers).unwrap_or_default();
-        let image = containers.into_iter().find(|one| one.name == victim.container).and_then(|one| one.image);
+        let image = containers.into_iter().find(|one| one.name == names::CONTAINER).and_then(|one| one.image);
         let node = world.node_besides(&[&victim.node]).await?;
-        let manifest = self.manifest(cluster, &running.pod, &node, &image.context("it has no image")?);
+        let manifest =
+            self.manifest(cluster, &running.pod, &node, &image.context("the primary has no image")?);
         let pod: Pod = serde_json::from_value(manifest).context("read the pod of a load")?;
         pods.create(&PostParams::default(), &pod).await.context("create the pod of a load")?;
-        let ((ended, log), _) = wait::until("the load has begun", BEGINS, async || {
+        let (ended, log) = wait::until("the load has begun", START_TIMEOUT, async || {
             let status = pods.get_status(&running.pod).await?.status.unwrap_or_default();
             let ended = matches!(status.phase.as_deref(), Some("Failed" | "Succeeded"));
             let last = LogParams { tail_lines: Some(3), ..LogParams::default() };
             let log = pods.logs(&running.pod, &last).await?;
-            Ok(if ended || log.contains(READY) { Ok((ended, log)) } else { Err(log) })
+            Ok(if ended || log.contains(READY_MARKER) { Ok((ended, log)) } else { Err(log) })
         })
         .await?;
         ensure!(!ended, "the load ended before the fault: {log}");
         if running.behind {
             faults::stop_replay(world, victim).await?;
-            // Part of the load, not a wait for anything.
-            tokio::time::sleep(BEHIND).await;
+            // Let the backlog build up.
+            tokio::time::sleep(BACKLOG_DURATION).await;
         }
         Ok(running)
     }
@@ -113,16 +117,11 @@ impl Load {
         let secret = names::app_secret(&cluster.name);
         json!({
             "metadata": {"name": pod, "labels": {"app": "matriarch-load"}},
-            "spec": {
+            "spec": restricted_pod_spec(&json!({
                 "restartPolicy": "Never",
                 "activeDeadlineSeconds": 3600,
-                "automountServiceAccountToken": false,
-                "enableServiceLinks": false,
                 "nodeSelector": {"kubernetes.io/hostname": node},
-                "securityContext": {
-                    "runAsNonRoot": true, "runAsUser": 999, "runAsGroup": 999,
-                    "seccompProfile": {"type": "RuntimeDefault"},
-                },
+                "securityContext": {"fsGroup": null},
                 "containers": [{
                     "name": "load",
                     "image": image,
@@ -139,29 +138,27 @@ impl Load {
                     "name": "app",
                     "secret": {"secretName": secret, "items": [{"key": "ca.crt", "path": "ca.crt"}]},
                 }],
-            }
+            }))
         })
     }
 }
 
-/// A load that has begun.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct LoadPod {
     namespace: String,
     pod: String,
     behind: bool,
 }
 
-impl Running {
-    /// Lets a standby that lags replay again just before the fault: it still has its backlog then, but is not broken.
-    pub(crate) async fn release(&self, world: &World) -> Result<()> {
-        if self.behind { faults::mend(world).await.context("let the standby replay") } else { Ok(()) }
+impl LoadPod {
+    /// Resumes the replay of a lagging standby just before the fault, so that the standby works but still has
+    /// its backlog.
+    pub(crate) async fn release(&self, world: &E2eWorld) -> Result<()> {
+        if self.behind { faults::end_all(world).await.context("let the standby replay") } else { Ok(()) }
     }
 
-    pub(crate) async fn end(self, world: &World) -> Result<()> {
-        let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
-        let deleted = world.api::<Pod>(&self.namespace).delete(&self.pod, &now).await;
-        deleted.map(drop).context("delete the pod of a load")
+    pub(crate) async fn end(self, world: &E2eWorld) -> Result<()> {
+        world.delete_pod(&self.namespace, &self.pod, Some(0)).await
     }
 }
 
@@ -173,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_load_is_called_as_on_the_command_line() {
-        for load in Load::value_variants() {
+        for load in BackgroundLoad::value_variants() {
             assert_eq!(load.to_possible_value().unwrap().get_name(), load.name());
         }
     }

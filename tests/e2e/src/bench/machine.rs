@@ -4,26 +4,24 @@ use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// A field is `None` if its value could not be determined.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Machine {
-    /// Processors that may be used.
     pub(crate) cores: Option<usize>,
-    /// Memory in GiB, rounded down.
+    /// The total memory, rounded down.
     pub(crate) memory_gib: Option<u64>,
-    /// Release of the kernel.
     pub(crate) kernel: Option<String>,
-    /// Version of the API server.
+    /// The version of the API server.
     pub(crate) kubernetes: Option<String>,
-    /// Commit of this tree.
+    /// The commit of the checkout.
     pub(crate) commit: Option<String>,
 }
 
 impl Machine {
-    pub(crate) async fn read(world: &World) -> Self {
+    pub(crate) async fn read(world: &E2eWorld) -> Self {
         let read = |file: &str| std::fs::read_to_string(file).ok();
         let memory = read("/proc/meminfo").and_then(|text| {
             let rest = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.trim().to_owned();
@@ -39,7 +37,7 @@ impl Machine {
     }
 }
 
-fn commit(world: &World) -> Option<String> {
+fn commit(world: &E2eWorld) -> Option<String> {
     let arguments = ["rev-parse", "--short=10", "HEAD"];
     let output = Command::new("git").args(arguments).current_dir(&world.tree).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;

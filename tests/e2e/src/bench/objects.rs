@@ -1,7 +1,7 @@
-//! Keeps the objects of a namespace that may name a primary up to date by watches. Polling four kinds of objects ten
-//! times a second took a quarter of a core from the API server, which runs on the machine that is measured.
+//! Watches the objects of a namespace that may name a primary. Polling four kinds of objects ten times a
+//! second would cost the API server a quarter of a core, and it runs on the machine that is measured.
 //!
-//! How to find the primary in these objects is up to each system.
+//! Each system has its own way to find the primary in these objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,34 +16,33 @@ use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// The interval between probes of the API server. A watch cannot replace them, because it is silent both when nothing
-/// changes and when the server hangs.
-const QUESTION: Duration = Duration::from_secs(1);
-/// The pause before a failed watch restarts.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The interval between probes of the API server. A watch cannot replace them, because it is silent both when
+/// nothing changes and when the server hangs.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// The newest known state of the objects.
 #[derive(Debug)]
-pub(crate) struct Objects {
+pub(crate) struct WatchedObjects {
     pods: Store<Pod>,
     leases: Store<Lease>,
     slices: Store<EndpointSlice>,
     endpoints: Store<Endpoints>,
 }
 
-impl Objects {
-    /// Watches as long as the stream is polled. After each change the stream yields whether the state is known: it is
-    /// not before all objects were listed, nor while the API server does not answer.
-    pub(crate) fn watch(world: &World, namespace: &str) -> (Arc<Self>, impl Stream<Item = bool> + use<>) {
+impl WatchedObjects {
+    /// Watches for as long as the stream is polled. After each change the stream yields whether the state is
+    /// known. The state is unknown until all objects are listed, and while the API server does not answer.
+    pub(crate) fn watch(world: &E2eWorld, namespace: &str) -> (Arc<Self>, impl Stream<Item = bool> + use<>) {
         let (pods, of_pods) = watch_kind(world.api(namespace));
         let (leases, of_leases) = watch_kind(world.api(namespace));
         let (slices, of_slices) = watch_kind(world.api(namespace));
         let (endpoints, of_endpoints) = watch_kind(world.api(namespace));
         let objects = Arc::new(Self { pods, leases, slices, endpoints });
         let answers = poll_api_server(Api::all(world.client.clone()), namespace.to_owned());
-        let heard = stream::select_all([
+        let events = stream::select_all([
             of_pods.boxed_local(),
             of_leases.boxed_local(),
             of_slices.boxed_local(),
@@ -51,7 +50,7 @@ impl Objects {
             answers.boxed_local(),
         ]);
         let listed = objects.clone();
-        (objects, heard.map(move |answers| answers && listed.are_listed()))
+        (objects, events.map(move |answers| answers && listed.are_listed()))
     }
 
     fn are_listed(&self) -> bool {
@@ -64,7 +63,6 @@ impl Objects {
         is(&self.pods) && is(&self.leases) && is(&self.slices) && is(&self.endpoints)
     }
 
-    /// The pods with this label.
     pub(crate) fn pods(&self, label: &str, value: &str) -> Vec<Arc<Pod>> {
         let mut pods = self.pods.state();
         pods.retain(|pod| pod.labels().get(label).is_some_and(|it| it == value));
@@ -91,20 +89,20 @@ where
     K: Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let (store, writer) = reflector::store();
-    let told = watcher(api, watcher::Config::default()).reflect(writer).then(async |told| {
-        if told.is_err() {
-            tokio::time::sleep(PAUSE).await;
+    let changes = watcher(api, watcher::Config::default()).reflect(writer).then(async |event| {
+        if event.is_err() {
+            tokio::time::sleep(RESTART_PAUSE).await;
         }
-        told.is_ok()
+        event.is_ok()
     });
-    (store, told)
+    (store, changes)
 }
 
 /// Yields each second whether the API server, and etcd behind it, answers in time.
 fn poll_api_server(namespaces: Api<Namespace>, name: String) -> impl Stream<Item = bool> {
     stream::unfold((namespaces, name), async |(namespaces, name)| {
-        tokio::time::sleep(QUESTION).await;
-        let answer = tokio::time::timeout(QUESTION, namespaces.get(&name)).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let answer = tokio::time::timeout(PROBE_INTERVAL, namespaces.get(&name)).await;
         Some((matches!(answer, Ok(Ok(_))), (namespaces, name)))
     })
 }

@@ -1,14 +1,14 @@
-//! The report in Markdown. It depends only on the lines of the file, so it is the same on every machine.
+//! Renders the report in Markdown. It depends only on the result file, so it is the same on every machine.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::line::Line;
+use super::line::ResultLine;
 use super::machine::Machine;
 use super::table;
 
-/// Everything but the pictures.
-pub(crate) fn page(lines: &[Line]) -> String {
+/// Renders the report without the pictures.
+pub(crate) fn page(lines: &[ResultLine]) -> String {
     let mut out = format!("## Longest time without an acknowledged write\n\n{}", table::table(lines));
     if let Some(table) = table::isolated(lines) {
         let _ = write!(out, "\n## Acknowledged on the side that was cut off\n\n{table}");
@@ -18,8 +18,8 @@ pub(crate) fn page(lines: &[Line]) -> String {
     out
 }
 
-fn failures(out: &mut String, lines: &[Line]) {
-    let failed: Vec<&Line> = lines.iter().filter(|line| line.failure.is_some()).collect();
+fn failures(out: &mut String, lines: &[ResultLine]) {
+    let failed: Vec<&ResultLine> = lines.iter().filter(|line| line.failure.is_some()).collect();
     let _ = writeln!(out, "\n## Failed repetitions\n\n{} of {}.", failed.len(), lines.len());
     if failed.is_empty() {
         return;
@@ -34,7 +34,7 @@ fn failures(out: &mut String, lines: &[Line]) {
     }
 }
 
-fn machines(out: &mut String, lines: &[Line]) {
+fn machines(out: &mut String, lines: &[ResultLine]) {
     let mut machines: BTreeMap<(Machine, Option<&str>), usize> = BTreeMap::new();
     for line in lines {
         *machines.entry((line.machine.clone(), line.postgres.as_deref())).or_insert(0) += 1;
@@ -62,16 +62,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_tells_failures_and_machines() {
-        let line = Line {
+    fn the_page_lists_failures_and_machines() {
+        let line = ResultLine {
             fault: "delete".to_owned(),
             peer: "matriarch".to_owned(),
             settings: serde_json::json!({}),
             gap_ms: [("kept".to_owned(), 700)].into(),
             machine: Machine { cores: Some(2), kernel: Some("6.18".to_owned()), ..Machine::default() },
-            ..Line::default()
+            ..ResultLine::default()
         };
-        let failed = Line { failure: Some("not | whole\nagain".to_owned()), ..line.clone() };
+        let failed = ResultLine { failure: Some("not | whole\nagain".to_owned()), ..line.clone() };
         let page = page(&[line, failed]);
         for expected in [
             "| delete | matriarch | 2 | 1 | - | 700 / 700 / 700 |",

@@ -1,9 +1,10 @@
-//! Patroni as a system under fault: the same PostgreSQL, nodes, clients and faults as ours, deployed as its
-//! documentation recommends for Kubernetes, with its recommended and with its fastest legal settings.
+//! Runs Patroni for comparison, with the same PostgreSQL, nodes, clients and faults as Matriarch. It is
+//! deployed as its documentation recommends for Kubernetes, with either its recommended or its fastest valid
+//! settings.
 //!
-//! This module decides what counts as a term of Patroni, and when its cluster is healthy. It must never help Patroni or
-//! hinder it: only faults that the rig caused are ended, nothing is restarted, and where the manifests have a choice,
-//! they take what is better for Patroni.
+//! This module defines what counts as a term of Patroni, and when its cluster is healthy. It must neither
+//! help nor hinder Patroni: it ends only the faults that the rig caused, and restarts nothing. Where the
+//! manifests leave a choice, they use the option that is better for Patroni.
 
 mod objects;
 mod state;
@@ -18,30 +19,30 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
-use super::load::Load;
-use super::objects::Objects;
-use super::system::{MEMBERS, System, View};
-use crate::client::Client;
-use crate::cluster::{Cluster, HEAL};
+use super::load::BackgroundLoad;
+use super::objects::WatchedObjects;
+use super::system::{LeaderView, MEMBERS, System};
+use crate::client::ClientPod;
+use crate::cluster::{Cluster, HEAL_TIMEOUT};
 use crate::faults::{Expected, Fault, Victim};
 use crate::wait;
-use crate::world::World;
-use state::{Serving, State};
+use crate::world::E2eWorld;
+use state::{PatroniState, Serving};
 
 /// The name of the cluster, of its write Service and of its leader lock.
 const NAME: &str = "pg";
 /// PGDATA, as in `patroni.yml`.
 const PGDATA: &str = "/var/lib/postgresql/data/pgdata";
-/// Patroni's REST API.
+/// The port of Patroni's REST API.
 const PORT: u16 = 8008;
 /// Timeout of a switchover request. Patroni answers only when the switchover is complete.
-const SWITCHOVER: Duration = Duration::from_secs(60);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A set of Patroni's timing settings.
 pub(crate) trait Setting {
     /// The name in results and tables.
     const PEER: &'static str;
-    /// Its part of the dynamic configuration, as YAML.
+    /// The timing settings for Patroni's dynamic configuration, as YAML.
     const TIMES: &'static str;
     /// Whether Patroni restarts a dead postmaster in place, and fails over only if the restart fails.
     const RESTARTS_IN_PLACE: bool;
@@ -67,7 +68,6 @@ impl Setting for Fastest {
     const RESTARTS_IN_PLACE: bool = false;
 }
 
-/// One cluster of Patroni.
 #[derive(Debug)]
 pub(crate) struct Patroni<S> {
     cluster: Cluster,
@@ -75,38 +75,38 @@ pub(crate) struct Patroni<S> {
     setting: PhantomData<S>,
 }
 
-/// Counts the terms of Patroni. Its own number of transitions stays the same when a member takes the lock again after
-/// its pod or container was lost, but for clients that is a failover like any other.
+/// Counts the terms of Patroni. Patroni's own transition counter does not grow when a member regains the lock
+/// after losing its pod or container, but for clients that is a failover like any other.
 #[derive(Debug, Default)]
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The last status that the leader wrote before its container was lost. Until it writes another one, it is not
-    /// known to serve.
+    /// The last status that the leader wrote before its container was lost. The leader does not count as
+    /// serving until it writes a different status.
     stale: String,
 }
 
 impl Terms {
     /// Returns the current term, and whether its leader has reported that it runs.
-    fn count(&mut self, serving: Option<Serving>, running: bool, account: &str) -> (u64, bool) {
+    fn count(&mut self, serving: Option<Serving>, running: bool, status: &str) -> (u64, bool) {
         let Some(serving) = serving else { return (self.count, false) };
         if self.last.as_ref() != Some(&serving) {
             self.count += 1;
-            // A member that takes over from another one writes a new status. Only a member that led before can have
-            // left an old one.
+            // A member that takes over from another one always writes a new status. So the status can be
+            // stale only if the same pod led before.
             let same = self.last.as_ref().is_some_and(|last| last.uid == serving.uid);
-            self.stale = if same { account.to_owned() } else { String::new() };
+            self.stale = if same { status.to_owned() } else { String::new() };
             self.last = Some(serving);
         }
-        (self.count, running && account != self.stale)
+        (self.count, running && status != self.stale)
     }
 }
 
 impl<S: Setting> System for Patroni<S> {
     const PEER: &'static str = S::PEER;
 
-    /// `settings` are changes of our own manifest; Patroni has settings of its own.
-    async fn form(world: &World, _settings: &Value, under: Option<Load>) -> Result<Self> {
+    /// Ignores `settings`, which is a patch for Matriarch's manifest.
+    async fn form(world: &E2eWorld, _settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
         let namespace = world.namespace(S::PEER).await?;
         let cluster = Cluster {
             namespace,
@@ -119,7 +119,7 @@ impl<S: Setting> System for Patroni<S> {
         Ok(Self { cluster, terms: RefCell::default(), setting: PhantomData })
     }
 
-    async fn remove(self, world: &World) -> Result<()> {
+    async fn remove(self, world: &E2eWorld) -> Result<()> {
         // Delete the StatefulSet first, or it would recreate its pods.
         let set = world.api::<StatefulSet>(&self.cluster.namespace);
         set.delete(NAME, &DeleteParams::background()).await.context("delete the StatefulSet")?;
@@ -137,8 +137,8 @@ impl<S: Setting> System for Patroni<S> {
         !operator && !fault.concerns_objects() && !fault.steps_a_clock()
     }
 
-    /// PostgreSQL restarts by itself when one of its child processes dies. Patroni is PID 1 of the container, so the
-    /// container ends with it.
+    /// PostgreSQL restarts by itself when one of its child processes dies. Patroni is PID 1 of the container,
+    /// so the container ends with it.
     fn expected(fault: Fault) -> Expected {
         match fault {
             Fault::Postmaster if S::RESTARTS_IN_PLACE => Expected::Pause,
@@ -148,10 +148,10 @@ impl<S: Setting> System for Patroni<S> {
         }
     }
 
-    async fn whole(&self, world: &World, bound: Duration) -> Result<Victim> {
+    async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim> {
         let what = format!("{} whole with {MEMBERS} members", S::PEER);
-        let (state, _) = wait::until(&what, bound, async || {
-            let state = State::read(world, &self.cluster.namespace, NAME).await?;
+        let state = wait::until(&what, timeout, async || {
+            let state = PatroniState::read(world, &self.cluster.namespace, NAME).await?;
             let route = state::route(world, &self.cluster.namespace, NAME).await?;
             Ok(match state.deficiency(MEMBERS, &route) {
                 None => Ok(state),
@@ -162,13 +162,13 @@ impl<S: Setting> System for Patroni<S> {
         self.victim(&state)
     }
 
-    async fn current_leader(&self, world: &World) -> Result<Victim> {
-        self.victim(&State::read(world, &self.cluster.namespace, NAME).await?)
+    async fn current_leader(&self, world: &E2eWorld) -> Result<Victim> {
+        self.victim(&PatroniState::read(world, &self.cluster.namespace, NAME).await?)
     }
 
-    async fn wait_until_healed(&self, world: &World, client: &Client) -> Result<()> {
-        wait::until("one primary, and everything agrees", HEAL, async || {
-            let state = State::read(world, &self.cluster.namespace, NAME).await?;
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()> {
+        wait::until("one primary, and everything agrees", HEAL_TIMEOUT, async || {
+            let state = PatroniState::read(world, &self.cluster.namespace, NAME).await?;
             let route = state::route(world, &self.cluster.namespace, NAME).await?;
             if let Some(why) = state.deficiency(MEMBERS, &route) {
                 return Ok(Err(format!("{why}: {state}")));
@@ -188,48 +188,44 @@ impl<S: Setting> System for Patroni<S> {
             })
         })
         .await
-        .map(drop)
     }
 
-    fn view(&self, objects: &Objects) -> Result<View> {
-        let state = State::from_objects(objects, NAME);
+    fn view(&self, objects: &WatchedObjects) -> Result<LeaderView> {
+        let state = PatroniState::from_objects(objects, NAME);
         let primary = state.primary();
         let running = primary.is_some_and(|primary| primary.is_primary() && state.routed == primary.pod.ip);
-        let account = primary.map(|primary| primary.text.as_str()).unwrap_or_default();
-        let (term, open) = self.terms.borrow_mut().count(state.serving(), running, account);
+        let status = primary.map(|primary| primary.text.as_str()).unwrap_or_default();
+        let (term, open) = self.terms.borrow_mut().count(state.serving(), running, status);
         let routed =
             state.members.iter().find(|member| member.pod.ip.is_some() && member.pod.ip == state.routed);
         let routed = routed.map(|member| member.pod.name.clone());
-        Ok(View { leader: state.leader.clone(), term, open, routed, roles: state.roles() })
+        Ok(LeaderView { leader: state.leader.clone(), term, open, routed, roles: state.roles() })
     }
 
-    /// Asks as `patronictl switchover` does, without naming a candidate.
-    async fn switch_over(&self, world: &World, leader: &Victim) -> Result<()> {
-        let path = format!(
-            "/api/v1/namespaces/{}/pods/{}:{PORT}/proxy/switchover",
-            self.cluster.namespace, leader.pod
-        );
+    /// Requests a switchover as `patronictl switchover` does, without naming a candidate.
+    async fn switch_over(&self, world: &E2eWorld, leader: &Victim) -> Result<()> {
+        let (namespace, pod) = (&self.cluster.namespace, &leader.pod);
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/switchover");
         let body = json!({"leader": leader.pod}).to_string().into_bytes();
         let request = http::Request::post(path).header("content-type", "application/json").body(body)?;
-        let answer = tokio::time::timeout(SWITCHOVER, world.client.request_text(request));
+        let answer = tokio::time::timeout(SWITCHOVER_TIMEOUT, world.client.request_text(request)).await;
         let answer =
-            answer.await.with_context(|| format!("no answer to a switchover within {SWITCHOVER:?}"))?;
-        let answer = answer.context("ask for a switchover")?;
+            answer.context("no answer to the switchover request")?.context("ask for a switchover")?;
         ensure!(answer.starts_with("Successfully"), "Patroni refuses to switch over: {answer}");
         Ok(())
     }
 }
 
 impl<S> Patroni<S> {
-    fn victim(&self, state: &State) -> Result<Victim> {
+    fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // As PID 1 Patroni starts itself again as a child, under the same command line.
+        // As PID 1, Patroni starts itself again as a child with the same command line, so one pattern matches
+        // both.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),
             pod: primary.pod.name.clone(),
             node: primary.pod.node.clone().context("the primary has no node")?,
-            container: api::names::CONTAINER.to_owned(),
             container_id: primary.pod.container.clone().context("the primary has no container")?,
             pgdata: PGDATA.to_owned(),
             agent: program.clone(),
@@ -251,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_lacks_is_not_measured_and_what_it_mends_in_place_is_no_failover() {
+    fn unsupported_faults_are_skipped_and_a_restart_in_place_is_no_failover() {
         type Slow = Patroni<Recommended>;
         type Fast = Patroni<Fastest>;
         assert!(!Slow::supports(Fault::RecordDeleted) && Slow::supports(Fault::Delete));
@@ -278,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_container_said_last_opens_no_term() {
+    fn the_last_status_of_a_lost_container_opens_no_term() {
         let mut terms = Terms::default();
         assert_eq!(terms.count(Some(serving("pg-0", "a", "x")), true, "running 7"), (1, true));
         assert_eq!(terms.count(Some(serving("pg-0", "a", "z")), true, "running 7"), (2, false));

@@ -1,6 +1,7 @@
-//! One repetition as an SVG: acknowledged writes over time, who led, the label of each member as bands.
+//! Draws one repetition as an SVG: acknowledged writes over time, and bands for the leader and each member's
+//! label.
 //!
-//! The SVG has no scripts and no fonts. Its colours can be read on a light and on a dark page.
+//! The SVG has no scripts and embeds no fonts. Its colors are readable on light and dark pages.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,9 +10,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::line::Line;
+use super::line::ResultLine;
 use super::table::{self, grouped};
-use super::timeline::{NOBODY, Timeline, UNKNOWN};
+use super::timeline::{FaultTimeline, NOBODY, UNKNOWN};
 use crate::faults::FaultSequence;
 
 /// The width of the picture, followed by the edges of the plot area.
@@ -20,10 +21,9 @@ const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
 /// The height of the panel for one kind of connection.
-const PANEL: f64 = 110.0;
-const BETWEEN: f64 = 26.0;
-/// The height of one member's band.
-const BAND: f64 = 22.0;
+const PANEL_HEIGHT: f64 = 110.0;
+const PANEL_GAP: f64 = 26.0;
+const BAND_HEIGHT: f64 = 22.0;
 
 const TEXT: &str = "#7d8590";
 const FAULT: &str = "#d9534f";
@@ -32,8 +32,8 @@ const PRIMARY: &str = "#2e9e5b";
 const REPLICA: &str = "#8fa8c9";
 const LEADING: &str = "#b58900";
 
-/// Writes one picture for each fault and setting that has a timeline; returns the names of the files.
-pub(crate) fn write(lines: &[Line], directory: &Path) -> Result<Vec<String>> {
+/// Writes one picture for each fault and series that has a timeline, and returns the file names.
+pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
     let chosen = chosen(lines);
     for (name, line) in &chosen {
@@ -43,9 +43,9 @@ pub(crate) fn write(lines: &[Line], directory: &Path) -> Result<Vec<String>> {
     Ok(chosen.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Chooses for each fault and setting the repetition with the median gap, and names its file. A failed repetition is
-/// chosen only when all failed.
-fn chosen(lines: &[Line]) -> Vec<(String, &Line)> {
+/// Chooses for each fault and setting the repetition with the median gap, and names its file. A failed
+/// repetition is chosen only when all failed.
+fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     let mut settings: BTreeMap<String, usize> = BTreeMap::new();
     for line in lines {
         let next = settings.len();
@@ -53,7 +53,7 @@ fn chosen(lines: &[Line]) -> Vec<(String, &Line)> {
     }
     let mut chosen = Vec::new();
     for ((series, fault), lines) in grouped(lines) {
-        let mut good: Vec<&Line> = lines.into_iter().filter(|line| line.timeline.is_some()).collect();
+        let mut good: Vec<&ResultLine> = lines.into_iter().filter(|line| line.timeline.is_some()).collect();
         if good.iter().any(|line| line.failure.is_none()) {
             good.retain(|line| line.failure.is_none());
         }
@@ -84,50 +84,34 @@ impl Axis {
         LEFT + (RIGHT - LEFT) * ((ms.clamp(self.start, self.end) - self.start) as f64) / width
     }
 
-    /// The milliseconds between two ticks, chosen to give about ten ticks.
+    /// Returns the milliseconds between two ticks, chosen to give about ten ticks.
     fn step(&self) -> i64 {
         let steps = [500, 1000, 2000, 5000, 10_000, 20_000, 30_000, 60_000];
         steps.into_iter().find(|step| (self.end - self.start) / step <= 12).unwrap_or(120_000)
     }
 }
 
-/// The picture; empty but for its title when the line has no timeline.
-pub(crate) fn svg(line: &Line) -> String {
+/// Draws the picture. A repetition without a timeline gets no panels.
+pub(crate) fn svg(line: &ResultLine) -> String {
     let timeline = line.timeline.clone().unwrap_or_default();
     let axis = Axis { start: timeline.start_ms, end: timeline.end_ms };
     let mut body = String::new();
     let mut y = TOP;
     for (kind, counts) in &timeline.acks {
-        panel(&mut body, &axis, &timeline, (kind, counts, line.gap_ms.get(kind).copied()), y);
-        y += PANEL + BETWEEN;
+        draw_panel(&mut body, &axis, &timeline, (kind, counts, line.gap_ms.get(kind).copied()), y);
+        y += PANEL_HEIGHT + PANEL_GAP;
     }
     y += 2.0;
-    band(&mut body, &axis, ("record", &timeline.leader), y);
-    y += BAND + 4.0;
+    draw_band(&mut body, &axis, ("record", &timeline.leader), y);
+    y += BAND_HEIGHT + 4.0;
     for (name, role) in &timeline.roles {
-        band(&mut body, &axis, (name, role), y);
-        y += BAND + 4.0;
+        draw_band(&mut body, &axis, (name, role), y);
+        y += BAND_HEIGHT + 4.0;
     }
-    scale(&mut body, &axis, y);
-    let fault = axis.at(0);
-    let _ = writeln!(
-        body,
-        "<line x1=\"{fault:.1}\" y1=\"{:.1}\" x2=\"{fault:.1}\" y2=\"{y:.1}\" stroke=\"{FAULT}\" stroke-width=\"1.5\" stroke-dasharray=\"4 3\"/>\n\
-         <text x=\"{:.1}\" y=\"{:.1}\" fill=\"{FAULT}\">fault</text>",
-        TOP - 14.0,
-        fault + 4.0,
-        TOP - 5.0
-    );
+    draw_time_axis(&mut body, &axis, y);
+    draw_marker(&mut body, axis.at(0), y, FAULT, ("fault", TOP - 5.0));
     if let Some(at) = line.epoch_ms.and_then(|ms| i64::try_from(ms).ok()) {
-        let epoch = axis.at(at);
-        let _ = writeln!(
-            body,
-            "<line x1=\"{epoch:.1}\" y1=\"{:.1}\" x2=\"{epoch:.1}\" y2=\"{y:.1}\" stroke=\"{LEADING}\" stroke-width=\"1.5\" stroke-dasharray=\"4 3\"/>\n\
-             <text x=\"{:.1}\" y=\"{:.1}\" fill=\"{LEADING}\">next epoch {at} ms</text>",
-            TOP - 14.0,
-            epoch + 4.0,
-            TOP - 17.0
-        );
+        draw_marker(&mut body, axis.at(at), y, LEADING, (&format!("next epoch {at} ms"), TOP - 17.0));
     }
     let series = line.series();
     let about = FaultSequence::named(&line.fault).map(FaultSequence::about).unwrap_or_default();
@@ -140,22 +124,33 @@ pub(crate) fn svg(line: &Line) -> String {
     )
 }
 
-/// Acknowledged writes of one kind of connection.
-fn panel(
+/// Draws a dashed vertical line with a label.
+fn draw_marker(out: &mut String, x: f64, bottom: f64, color: &str, (label, label_y): (&str, f64)) {
+    let _ = writeln!(
+        out,
+        "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{bottom:.1}\" stroke=\"{color}\" stroke-width=\"1.5\" stroke-dasharray=\"4 3\"/>\n\
+         <text x=\"{:.1}\" y=\"{label_y:.1}\" fill=\"{color}\">{label}</text>",
+        TOP - 14.0,
+        x + 4.0,
+    );
+}
+
+/// Draws the acknowledged writes of one kind of connection.
+fn draw_panel(
     out: &mut String,
     axis: &Axis,
-    timeline: &Timeline,
+    timeline: &FaultTimeline,
     (kind, counts, gap): (&str, &[u32], Option<u64>),
     top: f64,
 ) {
     let most = counts.iter().copied().max().unwrap_or(0).max(1);
-    let bottom = top + PANEL;
+    let bottom = top + PANEL_HEIGHT;
     let bucket = i64::try_from(timeline.bucket_ms).unwrap_or(1);
     let mut path = String::new();
     for (number, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
         let from = timeline.start_ms + i64::try_from(number).unwrap_or(0) * bucket;
         let (left, right) = (axis.at(from), axis.at(from + bucket));
-        let height = PANEL * f64::from(*count) / f64::from(most);
+        let height = PANEL_HEIGHT * f64::from(*count) / f64::from(most);
         let _ = write!(path, "M{left:.1} {bottom:.1}V{:.1}H{right:.1}V{bottom:.1}Z", bottom - height);
     }
     let gap = gap.map(|ms| format!(", longest gap {ms} ms")).unwrap_or_default();
@@ -180,18 +175,18 @@ fn panel(
 }
 
 /// Draws the leader, or one member's label, over time.
-fn band(out: &mut String, axis: &Axis, (name, turns): (&str, &[(i64, String)]), top: f64) {
-    let middle = top + BAND / 2.0 + 4.0;
+fn draw_band(out: &mut String, axis: &Axis, (name, changes): (&str, &[(i64, String)]), top: f64) {
+    let middle = top + BAND_HEIGHT / 2.0 + 4.0;
     let name = escaped(name);
     let _ = writeln!(
         out,
         "<text x=\"{:.1}\" y=\"{middle:.1}\" fill=\"{TEXT}\" text-anchor=\"end\">{name}</text>",
         LEFT - 6.0
     );
-    let ends = turns.iter().skip(1).map(|(at, _)| *at).chain([axis.end]);
-    for ((at, what), end) in turns.iter().zip(ends) {
+    let ends = changes.iter().skip(1).map(|(at, _)| *at).chain([axis.end]);
+    for ((at, what), end) in changes.iter().zip(ends) {
         let (left, right) = (axis.at(*at), axis.at(end));
-        let colour = match what.as_str() {
+        let color = match what.as_str() {
             NOBODY | UNKNOWN => continue,
             "master" | "primary" => PRIMARY,
             "replica" => REPLICA,
@@ -200,7 +195,7 @@ fn band(out: &mut String, axis: &Axis, (name, turns): (&str, &[(i64, String)]), 
         let faint = if what.ends_with('…') { " fill-opacity=\"0.45\"" } else { "" };
         let _ = writeln!(
             out,
-            "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{BAND}\" fill=\"{colour}\"{faint}/>",
+            "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{BAND_HEIGHT}\" fill=\"{color}\"{faint}/>",
             (right - left).max(0.5)
         );
         // Draw the text only if it fits.
@@ -215,7 +210,7 @@ fn band(out: &mut String, axis: &Axis, (name, turns): (&str, &[(i64, String)]), 
     }
 }
 
-fn scale(out: &mut String, axis: &Axis, y: f64) {
+fn draw_time_axis(out: &mut String, axis: &Axis, y: f64) {
     let _ = writeln!(out, "<path d=\"M{LEFT} {y:.1}H{RIGHT}\" stroke=\"{TEXT}\"/>");
     let step = axis.step();
     let mut at = axis.start.div_euclid(step) * step;
@@ -252,29 +247,29 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn line(gap: u64) -> Line {
-        let turns =
-            |turns: &[(i64, &str)]| turns.iter().map(|(at, what)| (*at, (*what).to_owned())).collect();
-        Line {
+    fn line(gap: u64) -> ResultLine {
+        let changes =
+            |changes: &[(i64, &str)]| changes.iter().map(|(at, what)| (*at, (*what).to_owned())).collect();
+        ResultLine {
             fault: "delete".to_owned(),
             peer: "matriarch".to_owned(),
             settings: serde_json::json!({"a": "<&>"}),
             epoch_ms: Some(400),
             gap_ms: [("kept".to_owned(), gap)].into(),
-            timeline: Some(Timeline {
+            timeline: Some(FaultTimeline {
                 start_ms: -1000,
                 end_ms: 1000,
                 bucket_ms: 50,
                 acks: [("kept".to_owned(), [vec![10; 20], vec![0; 10], vec![5; 10]].concat())].into(),
-                leader: turns(&[(-1000, "pg-0 1"), (300, "pg-1 2 …"), (400, "pg-1 2")]),
-                roles: [("pg-0".to_owned(), turns(&[(-1000, "master"), (100, "-")]))].into(),
+                leader: changes(&[(-1000, "pg-0 1"), (300, "pg-1 2 …"), (400, "pg-1 2")]),
+                roles: [("pg-0".to_owned(), changes(&[(-1000, "master"), (100, "-")]))].into(),
             }),
-            ..Line::default()
+            ..ResultLine::default()
         }
     }
 
     #[test]
-    fn a_picture_has_a_bar_for_each_bucket_with_writes_and_a_band_for_each_turn() {
+    fn a_picture_has_a_bar_for_each_bucket_with_writes_and_a_band_for_each_change() {
         let svg = svg(&line(500));
         assert_eq!(svg.matches("V172.0Z").count(), 30, "{svg}");
         assert_eq!(svg.matches("<rect ").count(), 4, "{svg}");
@@ -290,17 +285,17 @@ mod tests {
 
     #[test]
     fn the_repetition_in_the_middle_is_shown() {
-        let failed = Line { failure: Some("lost".to_owned()), ..line(600) };
+        let failed = ResultLine { failure: Some("lost".to_owned()), ..line(600) };
         let lines = [line(900), line(100), failed, line(500)];
         let chosen = chosen(&lines);
         let shown: Vec<_> = chosen.iter().map(|(name, line)| (name.as_str(), line.longest_gap())).collect();
         assert_eq!(shown, [("matriarch-delete-settings0.svg", Some(500))]);
-        let failed = [Line { failure: Some("lost".to_owned()), ..line(600) }];
+        let failed = [ResultLine { failure: Some("lost".to_owned()), ..line(600) }];
         assert_eq!(super::chosen(&failed).len(), 1);
     }
 
     #[test]
     fn nothing_to_draw_is_no_panic() {
-        assert!(svg(&Line::default()).contains("</svg>"));
+        assert!(svg(&ResultLine::default()).contains("</svg>"));
     }
 }

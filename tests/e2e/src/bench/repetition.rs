@@ -1,7 +1,7 @@
 //! One repetition: causes a fault while clients write, waits for its effect, ends it, and judges the result.
 //!
-//! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the line, and the
-//! rest is still measured.
+//! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the
+//! line, and the rest is still measured.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,95 +11,92 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::isolated::IsolatedClient;
-use super::line::{AWAY, Line};
-use super::load::{Load, Running};
+use super::line::{DEFAULT_AWAY_S, ResultLine};
+use super::load::{BackgroundLoad, LoadPod};
 use super::machine::Machine;
 use super::speed;
 use super::system::System;
-use super::timeline::{self, Observed};
-use crate::client::{Client, ClientOptions, Judgement, Verdict};
-use crate::cluster::FORM;
+use super::timeline::{self, ViewHistory};
+use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
+use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT};
 use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
-use crate::scenarios::failover::HANG;
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
-/// How long clients write before the fault, so that the first gap has a beginning.
-const BEFORE: Duration = Duration::from_secs(2);
-/// How long the picture goes on after writes resumed, in microseconds.
-const AFTER: u64 = 10_000_000;
+/// How long clients write before the fault, so that the first gap begins at an acknowledged write.
+const LEAD_TIME: Duration = Duration::from_secs(2);
+/// How long the picture continues after writes have resumed.
+const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 
-/// How repetitions are made.
+/// The options that all repetitions of a series share.
 #[derive(Debug, Clone)]
 pub(crate) struct Conditions {
-    /// The change of the manifest.
+    /// The merge patch for the manifest.
     pub(crate) settings: Value,
-    /// Whether an unrelated slice changes all the time.
+    /// Whether an unrelated EndpointSlice changes continuously.
     pub(crate) slice_changes: bool,
     /// The duration of a fault that must cause no failover.
     pub(crate) away: Duration,
     /// A fixed duration for every fault, regardless of its effect.
     pub(crate) lasts: Option<Duration>,
-    /// A second fault.
     pub(crate) then: Option<Fault>,
     /// Whether clients run other workloads besides single rows.
     pub(crate) more_clients: bool,
-    /// The background load.
-    pub(crate) under: Option<Load>,
+    pub(crate) under: Option<BackgroundLoad>,
     pub(crate) machine: Machine,
 }
 
 impl Conditions {
-    /// A line with these conditions and no results.
-    pub(crate) fn line(&self, peer: &str) -> Line {
-        Line {
+    /// Returns a result line with these conditions and no measurements yet.
+    pub(crate) fn line(&self, peer: &str) -> ResultLine {
+        ResultLine {
             peer: peer.to_owned(),
             settings: self.settings.clone(),
             slice_changes: self.slice_changes,
             more_clients: self.more_clients,
             under: self.under.map(|load| load.name().to_owned()),
-            away_s: Some(self.away.as_secs()).filter(|seconds| *seconds != AWAY),
+            away_s: Some(self.away.as_secs()).filter(|seconds| *seconds != DEFAULT_AWAY_S),
             lasts_s: self.lasts.map(|lasts| lasts.as_secs()),
             machine: self.machine.clone(),
-            ..Line::default()
+            ..ResultLine::default()
         }
     }
 
-    /// The fixed duration of this fault, if any. In asynchronous mode, a primary that is cut off from its peers still
-    /// renews its lease and remains leader, so there is no failover to wait for.
+    /// The fixed duration of this fault, if any. In asynchronous mode, a primary that is cut off from its
+    /// peers still renews its lease and remains leader, so there is no failover to wait for.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
         self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
     }
 }
 
-/// Times, in microseconds since 1970.
+/// The phases of a repetition, in microseconds since 1970.
 #[derive(Debug, Clone, Copy)]
-struct Window {
+struct FaultTimes {
     fault: u64,
-    /// When it was known that writes went on, or that the fault had lasted long enough.
+    /// When writes were seen to have resumed, or the fault had lasted long enough.
     over: u64,
     healed: u64,
 }
 
 /// Measures one repetition.
 ///
-/// # Errors
-/// When the fault could not be caused: the system was not healthy, clients could not write, or the rig refused.
+/// Fails if the fault could not be caused, because the system was not healthy, clients could not write, or a
+/// command of the rig failed.
 pub(crate) async fn measure_once<S: System>(
-    world: &World,
+    world: &E2eWorld,
     system: &S,
     fault: Fault,
     conditions: &Conditions,
-) -> Result<Line> {
-    let observed = Observed::default();
+) -> Result<ResultLine> {
+    let observed = ViewHistory::default();
     let line = async {
-        let victim = system.whole(world, FORM).await?;
+        let victim = system.wait_until_whole(world, FORM_TIMEOUT).await?;
         if fault.without_operator() {
             faults::without_operator(world, &victim).await?;
-            system.whole(world, FORM).await?;
+            system.wait_until_whole(world, FORM_TIMEOUT).await?;
         }
-        let (view, _) = wait::until("a first look", HANG, async || {
+        let view = wait::until("the watches show the primary", HANG_LIMIT, async || {
             let view = observed.last().filter(|view| view.open && view.leader.as_ref() == Some(&victim.pod));
             Ok(view.ok_or_else(|| "nothing".to_owned()))
         })
@@ -118,12 +115,12 @@ pub(crate) async fn measure_once<S: System>(
             cheap_logins: true,
             ..ClientOptions::default()
         };
-        let client = Client::start(world, system.cluster(), &options).await?;
-        let inside =
+        let client = ClientPod::start(world, system.cluster(), &options).await?;
+        let isolated =
             IsolatedClient::start(world, system.cluster(), fault, &victim, conditions.more_clients).await?;
         // This sleep is part of the measurement: it records the writes before the fault.
-        tokio::time::sleep(BEFORE).await;
-        let mut line = Line {
+        tokio::time::sleep(LEAD_TIME).await;
+        let mut line = ResultLine {
             fault: FaultSequence { first: fault, then: conditions.then }.name(),
             at: Timestamp::now().to_string(),
             work_us,
@@ -150,10 +147,10 @@ pub(crate) async fn measure_once<S: System>(
             term,
             at,
         };
-        let mut wrong = Vec::new();
-        injected.observe_until_healed(client, inside, load, &mut line, &mut wrong).await;
-        if !wrong.is_empty() {
-            line.failure = Some(wrong.join("; "));
+        let mut problems = Vec::new();
+        injected.observe_until_healed(client, isolated, load, &mut line, &mut problems).await;
+        if !problems.is_empty() {
+            line.failure = Some(problems.join("; "));
         }
         Ok(line)
     };
@@ -164,11 +161,11 @@ pub(crate) async fn measure_once<S: System>(
 }
 
 struct InjectedFault<'a, S> {
-    world: &'a World,
+    world: &'a E2eWorld,
     system: &'a S,
     fault: Fault,
     conditions: &'a Conditions,
-    observed: &'a Observed,
+    observed: &'a ViewHistory,
     victim: &'a Victim,
     /// The term in which the fault was injected.
     term: u64,
@@ -179,11 +176,11 @@ struct InjectedFault<'a, S> {
 impl<S: System> InjectedFault<'_, S> {
     async fn observe_until_healed(
         &self,
-        mut client: Client,
-        inside: Option<IsolatedClient>,
-        load: Option<Running>,
-        line: &mut Line,
-        wrong: &mut Vec<String>,
+        mut client: ClientPod,
+        isolated: Option<IsolatedClient>,
+        load: Option<LoadPod>,
+        line: &mut ResultLine,
+        problems: &mut Vec<String>,
     ) {
         let world = self.world;
         let expected = match self.conditions.lasts(self.fault) {
@@ -191,21 +188,21 @@ impl<S: System> InjectedFault<'_, S> {
             Some(_) => Expected::Pause,
             None => self.faults().expected_by(S::expected),
         };
-        let mended = self.wait_for_effect(&client, expected, wrong).await;
-        let mut note = |outcome| note_error(wrong, outcome);
+        let mended = self.wait_for_effect(&client, expected, problems).await;
+        let mut note = |outcome| note_error(problems, outcome);
         let over = now();
         if let Some(load) = load {
             note(load.end(world).await);
         }
         let start = Instant::now();
-        note(faults::mend(world).await.context("mend"));
+        note(faults::end_all(world).await.context("end the faults"));
         let healed = self.system.wait_until_healed(world, &client).await;
         if healed.is_ok() {
             line.healed_ms = u64::try_from(start.elapsed().as_millis()).ok();
         }
         note(healed);
         note(client.wait_until_resumed(world, now()).await.map(drop));
-        let window = Window { fault: self.at, over, healed: now() };
+        let window = FaultTimes { fault: self.at, over, healed: now() };
         if expected == Expected::Nothing {
             note(self.ensure_same_term());
         }
@@ -216,25 +213,21 @@ impl<S: System> InjectedFault<'_, S> {
         line.to = self.observed.last().and_then(|view| view.leader).unwrap_or_default();
         line.postgres =
             client.ask(world, &self.system.cluster().write_host()).await.ok().map(|it| it.version);
-        if let Some(inside) = inside {
+        if let Some(isolated) = isolated {
             let cut = self.at.saturating_add(line.made_ms.saturating_mul(1000));
-            note(
-                inside
-                    .acknowledgements(world, cut, mended.unwrap_or(over))
-                    .await
-                    .map(|told| line.isolated = Some(told)),
-            );
-            client = client.together_with(inside.into_client());
+            let counted = isolated.acknowledgements(world, cut, mended.unwrap_or(over)).await;
+            note(counted.map(|counted| line.isolated = Some(counted)));
+            client = client.together_with(isolated.into_client());
         }
         match self.judge_clients(client, window, line).await {
             Ok(judged) => {
                 add_counts(line, &judged.writers);
-                wrong.extend(judged.wrong());
+                problems.extend(judged.wrong());
             }
-            Err(error) => note_error(wrong, Err(error)),
+            Err(error) => note_error(problems, Err(error)),
         }
         if line.lost > 0 {
-            note_error(wrong, self.check_reported_loss(line).await);
+            note_error(problems, self.check_reported_loss(line).await);
         }
     }
 
@@ -242,21 +235,21 @@ impl<S: System> InjectedFault<'_, S> {
         FaultSequence { first: self.fault, then: self.conditions.then }
     }
 
-    /// Waits until the fault has taken effect or has lasted long enough. If the fault has a fixed duration, ends it and
-    /// returns the time of its end.
+    /// Waits until the fault has taken effect or has lasted long enough. If the fault has a fixed duration,
+    /// ends it and returns the time of its end.
     async fn wait_for_effect(
         &self,
-        client: &Client,
+        client: &ClientPod,
         expected: Expected,
-        wrong: &mut Vec<String>,
+        problems: &mut Vec<String>,
     ) -> Option<u64> {
-        let mut note = |outcome| note_error(wrong, outcome);
+        let mut note = |outcome| note_error(problems, outcome);
         let (world, sequence) = (self.world, self.faults());
         if let Some(lasts) = self.conditions.lasts(self.fault) {
             // This sleep is the duration of the fault.
             tokio::time::sleep(lasts).await;
             let mended = now();
-            note(faults::mend(world).await.context("mend"));
+            note(faults::end_all(world).await.context("end the faults"));
             note(client.wait_until_resumed(world, now()).await.map(drop));
             return Some(mended);
         }
@@ -267,15 +260,15 @@ impl<S: System> InjectedFault<'_, S> {
                 Err(error) => note(Err(error)),
             }
         }
-        if expected == Expected::Nothing || (sequence.then.is_some() && self.fault.keeps_elections_away()) {
+        if expected == Expected::Nothing || (sequence.then.is_some() && self.fault.prevents_elections()) {
             // This sleep is the duration of the fault.
             tokio::time::sleep(self.conditions.away).await;
         }
         if expected == Expected::Nothing {
             return None;
         }
-        if sequence.then.is_some() && self.fault.keeps_elections_away() {
-            note(faults::mend(world).await.context("mend"));
+        if sequence.then.is_some() && self.fault.prevents_elections() {
+            note(faults::end_all(world).await.context("end the faults"));
         }
         if expected == Expected::NewEpoch {
             let last = S::expected(sequence.then.unwrap_or(self.fault));
@@ -287,54 +280,60 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     /// Checks that the system reports the loss, and that it lost no more than it promises.
-    async fn check_reported_loss(&self, line: &mut Line) -> Result<()> {
-        let told = self.system.reported_loss(self.world, self.at).await.context("rows are lost")?;
-        let Some(told) = told else {
+    async fn check_reported_loss(&self, line: &mut ResultLine) -> Result<()> {
+        let loss = self.system.reported_loss(self.world, self.at).await.context("rows are lost")?;
+        let Some(loss) = loss else {
             bail!("{} of {} acknowledged rows lost", line.lost, line.acknowledged);
         };
-        line.lost_bytes = Some(told.bytes);
-        ensure!(told.bytes <= told.most, "{} bytes lost, more than {}", told.bytes, told.most);
+        line.lost_bytes = Some(loss.bytes);
+        ensure!(loss.bytes <= loss.most, "{} bytes lost, more than {}", loss.bytes, loss.most);
         // After two failovers the status shows only the loss of the last one.
         ensure!(
-            told.bytes > 0 || self.conditions.then.is_some(),
-            "{} acknowledged rows lost, and it says that nothing is",
+            loss.bytes > 0 || self.conditions.then.is_some(),
+            "{} acknowledged rows lost, but the system reports no loss",
             line.lost
         );
         Ok(())
     }
 
-    /// Causes the second fault for the member that leads once the first one has had its effect. Returns the term of
-    /// that member.
+    /// Causes the second fault in the member that leads after the first fault has taken effect. Returns the
+    /// term of that member.
     async fn inject_second(&self, then: Fault) -> Result<u64> {
         if S::expected(self.fault) == Expected::NewEpoch {
-            wait::until("a later term", HANG, async || {
+            wait::until("a later term", HANG_LIMIT, async || {
                 let later = self.observed.last().is_some_and(|view| view.term > self.term);
                 wait::when(later, || format!("{:?}", self.observed.last()))
             })
             .await?;
         } else {
-            // The first fault lasts for a second before the second one.
+            // Let the first fault last for a second.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // While the API server is away, nobody can be elected: the first member still leads.
-        let next = if self.fault.keeps_elections_away() {
+        // No election is possible during such a fault, so the original victim still leads.
+        let next = if self.fault.prevents_elections() {
             self.victim.clone()
         } else {
             self.system.current_leader(self.world).await?
         };
         let term = self.observed.last().map_or(self.term, |view| view.term);
-        then.inject_into(self.world, &next).await.with_context(|| format!("strike {} again", next.pod))?;
+        then.inject_into(self.world, &next)
+            .await
+            .with_context(|| format!("inject the second fault into {}", next.pod))?;
         Ok(term)
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        // This load needs a longer bound, because the primary writes all dirty pages before it switches over.
-        let bound = if self.conditions.under == Some(Load::DirtyPages) { HANG * 10 } else { HANG };
-        wait::until("a later term that is open", bound, async || {
+        // This load needs a longer timeout, because the primary writes all dirty pages before it switches
+        // over.
+        let timeout = if self.conditions.under == Some(BackgroundLoad::DirtyPages) {
+            HANG_LIMIT * 10
+        } else {
+            HANG_LIMIT
+        };
+        wait::until("a later term that is open", timeout, async || {
             wait::when(self.observed.opened_after(term).is_some(), || format!("{:?}", self.observed.last()))
         })
         .await
-        .map(drop)
     }
 
     fn ensure_same_term(&self) -> Result<()> {
@@ -347,14 +346,19 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     /// Reads the logs of the clients, and compares them with the database.
-    async fn judge_clients(&self, client: Client, window: Window, line: &mut Line) -> Result<Verdict> {
+    async fn judge_clients(
+        &self,
+        client: ClientPod,
+        window: FaultTimes,
+        line: &mut ResultLine,
+    ) -> Result<Verdict> {
         let world = self.world;
         let during = client.between(world, window.fault, window.over).await?;
         let healing = client.between(world, window.over, window.healed).await?;
         line.gap_ms = gaps(&during);
         line.healing_gap_ms = gaps(&healing);
-        let from = window.fault.saturating_sub(u64::try_from(BEFORE.as_micros()).unwrap_or(0));
-        let to = window.healed.min(window.over.saturating_add(AFTER));
+        let from = window.fault.saturating_sub(u64::try_from(LEAD_TIME.as_micros()).unwrap_or(0));
+        let to = window.healed.min(window.over.saturating_add(PICTURE_TAIL_MICROS));
         // Stop the client first, or its log could end in the middle of a line.
         client.stop(world).await?;
         let acks = timeline::acknowledged(&client.log(world).await?)?;
@@ -363,13 +367,13 @@ impl<S: System> InjectedFault<'_, S> {
     }
 }
 
-fn note_error(wrong: &mut Vec<String>, outcome: Result<()>) {
+fn note_error(problems: &mut Vec<String>, outcome: Result<()>) {
     if let Err(error) = outcome {
-        wrong.push(format!("{error:#}"));
+        problems.push(format!("{error:#}"));
     }
 }
 
-fn add_counts(line: &mut Line, judged: &[Judgement]) {
+fn add_counts(line: &mut ResultLine, judged: &[Judgement]) {
     for log in judged {
         line.acknowledged += log.ok;
         line.doubtful += log.unknown;
@@ -385,7 +389,8 @@ fn gaps(logs: &[Judgement]) -> BTreeMap<String, u64> {
     writers.map(|log| (log.mode.clone(), log.longest_gap.ms)).collect()
 }
 
-/// Outcome and SQLSTATE. The message is left out, since it contains addresses and times.
+/// Reduces a failure to its outcome and SQLSTATE. The message is left out, because it contains addresses and
+/// times.
 fn kind_of(failure: &str) -> String {
     let mut words = failure.split(' ');
     let (outcome, code) = (words.next().unwrap_or("-"), words.next().unwrap_or("-"));

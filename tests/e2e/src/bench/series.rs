@@ -1,7 +1,7 @@
 //! Measures a series: all faults on one system, round by round.
 //!
-//! The series continues where the file ends. After a repetition that failed the system is created anew. The series ends
-//! early only when two faults in a row could not be caused.
+//! The series continues where the result file ends. After a failed repetition the system is recreated. The
+//! series ends early only if a fault could not be caused twice in a row.
 
 use std::path::Path;
 
@@ -9,19 +9,19 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::Arguments;
-use super::line::{self, Line};
+use super::line::{self, ResultLine};
 use super::machine::Machine;
 use super::repetition::{self, Conditions};
 use super::slices;
 use super::system::{System, form_whole};
-use crate::cluster::FORM;
+use crate::cluster::FORM_TIMEOUT;
 use crate::diagnose;
 use crate::faults::{self, Fault, FaultSequence};
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Measures what is missing in the file.
+/// Measures the repetitions that are missing in the result file.
 pub(crate) async fn measure<S: System>(
-    world: &World,
+    world: &E2eWorld,
     faults: &[Fault],
     settings: &Value,
     arguments: &Arguments,
@@ -37,27 +37,19 @@ pub(crate) async fn measure<S: System>(
         machine: Machine::read(world).await,
     };
     let wanted = conditions.line(S::PEER).series();
-    let known = read_lines(&arguments.out)?;
+    let known = line::read_and_warn(&arguments.out)?;
     let known: Vec<String> =
         known.into_iter().filter(|line| line.series() == wanted).map(|line| line.fault).collect();
     let lacks =
         |first: &Fault| [Some(*first), arguments.then].into_iter().flatten().any(|it| !S::supports(it));
     let (left_out, faults): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| lacks(fault));
     for fault in left_out {
-        println!(
-            "{}: left out, {} has no such thing",
-            FaultSequence { first: fault, then: arguments.then }.name(),
-            S::PEER
-        );
+        let name = FaultSequence { first: fault, then: arguments.then }.name();
+        println!("{name}: skipped, it does not apply to {}", S::PEER);
     }
     let todo = missing_repetitions(&faults, arguments.then, arguments.reps, &known);
-    println!(
-        "{} repetitions to do, {} of {} are in {}",
-        todo.len(),
-        known.len(),
-        S::PEER,
-        arguments.out.display()
-    );
+    let file = arguments.out.display();
+    println!("{} repetitions to do, {} of {} are in {file}", todo.len(), known.len(), S::PEER);
     if todo.is_empty() {
         return Ok(());
     }
@@ -73,14 +65,6 @@ pub(crate) async fn measure<S: System>(
     outcome
 }
 
-fn read_lines(file: &Path) -> Result<Vec<Line>> {
-    let found = line::read(file)?;
-    for warning in &found.warnings {
-        eprintln!("warning: {warning}");
-    }
-    Ok(found.lines)
-}
-
 /// Orders the missing repetitions round by round, so that an interrupted series has results for every fault.
 fn missing_repetitions(faults: &[Fault], then: Option<Fault>, reps: u32, known: &[String]) -> Vec<Fault> {
     let there = |first: Fault| {
@@ -93,14 +77,14 @@ fn missing_repetitions(faults: &[Fault], then: Option<Fault>, reps: u32, known: 
 }
 
 async fn measure_all<S: System>(
-    world: &World,
+    world: &E2eWorld,
     todo: &[Fault],
     conditions: &Conditions,
     file: &Path,
 ) -> Result<()> {
     let mut out = line::append_to(file)?;
     let mut system: Option<S> = None;
-    let mut idle = 0;
+    let mut failed_attempts = 0;
     for (done, fault) in todo.iter().enumerate() {
         loop {
             let outcome = attempt(world, &mut system, *fault, conditions).await;
@@ -112,15 +96,20 @@ async fn measure_all<S: System>(
                 Ok(line) => {
                     line::append(&mut out, &line)?;
                     println!("{:>4} of {}  {}", done + 1, todo.len(), summarize(&line));
-                    idle = 0;
+                    failed_attempts = 0;
                     break;
                 }
-                Err(error) if idle == 0 => {
-                    idle += 1;
-                    eprintln!("warning: {}: not made: {error:#}; once more", fault.name());
+                Err(error) if failed_attempts == 0 => {
+                    failed_attempts += 1;
+                    eprintln!(
+                        "warning: {}: the fault could not be caused: {error:#}; trying again",
+                        fault.name()
+                    );
                 }
                 Err(error) => {
-                    return Err(error).with_context(|| format!("{}: not made, twice", fault.name()));
+                    return Err(error).with_context(|| {
+                        format!("{}: the fault could not be caused twice in a row", fault.name())
+                    });
                 }
             }
         }
@@ -132,25 +121,25 @@ async fn measure_all<S: System>(
 }
 
 async fn attempt<S: System>(
-    world: &World,
+    world: &E2eWorld,
     system: &mut Option<S>,
     fault: Fault,
     conditions: &Conditions,
-) -> Result<Line> {
+) -> Result<ResultLine> {
     let known = match system.take() {
         Some(known) => known,
-        None => form_whole(world, &conditions.settings, conditions.under, FORM).await?,
+        None => form_whole(world, &conditions.settings, conditions.under, FORM_TIMEOUT).await?,
     };
     let known = system.insert(known);
     repetition::measure_once(world, known, fault, conditions).await
 }
 
-/// Ends all faults, prints diagnostics, and removes the system. Errors are only warnings, since the next repetition
-/// gets a new system.
-async fn start_over<S: System>(world: &World, system: &mut Option<S>) {
+/// Ends all faults, prints diagnostics, and removes the system. Errors are only warnings, since the next
+/// repetition gets a new system.
+async fn start_over<S: System>(world: &E2eWorld, system: &mut Option<S>) {
     // End the faults first, because the diagnostics need the API server.
-    if let Err(error) = faults::mend(world).await {
-        eprintln!("warning: mending: {error:#}");
+    if let Err(error) = faults::end_all(world).await {
+        eprintln!("warning: ending the faults: {error:#}");
     }
     if let Some(system) = system.take() {
         diagnose::dump(world).await;
@@ -160,7 +149,7 @@ async fn start_over<S: System>(world: &World, system: &mut Option<S>) {
     }
 }
 
-fn summarize(line: &Line) -> String {
+fn summarize(line: &ResultLine) -> String {
     let gaps: Vec<String> = line.gap_ms.iter().map(|(kind, ms)| format!("{kind} {ms} ms")).collect();
     let epoch =
         line.epoch_ms.map_or_else(|| "no later epoch".to_owned(), |ms| format!("epoch after {ms} ms"));

@@ -1,5 +1,5 @@
-//! Changes an unrelated EndpointSlice all the time, as on a busy cluster. kube-proxy applies changes at most once a
-//! second, so the next change may have to wait (K4).
+//! Changes an unrelated EndpointSlice all the time, as on a busy cluster. kube-proxy applies changes at most
+//! once a second, so the next change may have to wait (K4).
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,19 +7,17 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Api, PostParams};
 use serde_json::json;
 
-use crate::world::World;
+use crate::world::{E2eWorld, merge_patch};
 
-/// The interval between changes.
-const PACE: Duration = Duration::from_millis(500);
-/// Timeout of one change.
-const CALL: Duration = Duration::from_secs(5);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NAME: &str = "elsewhere";
 
-/// Makes a Service without pods, and its slice.
-pub(crate) async fn create(world: &World) -> Result<String> {
+/// Creates a Service without pods and its EndpointSlice in a new namespace, and returns the namespace.
+pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
     let namespace = world.namespace("slices").await?;
     let ports = json!([{"name": "any", "port": 5432, "protocol": "TCP"}]);
     let service: Service =
@@ -33,14 +31,14 @@ pub(crate) async fn create(world: &World) -> Result<String> {
     Ok(namespace)
 }
 
-/// Changes the slice until the future is dropped. Errors are ignored, since the API server may be away on purpose.
-pub(crate) async fn keep_changing(world: &World, namespace: &str) -> Infallible {
+/// Changes the slice until the future is dropped. Errors are ignored, because a fault may have stopped the
+/// API server.
+pub(crate) async fn keep_changing(world: &E2eWorld, namespace: &str) -> Infallible {
     let api: Api<EndpointSlice> = world.api(namespace);
     for round in 1_u64.. {
         let change = json!({"endpoints": endpoints(round)});
-        let (parameters, change) = (PatchParams::default(), Patch::Merge(&change));
-        let _ = tokio::time::timeout(CALL, api.patch(NAME, &parameters, &change)).await;
-        tokio::time::sleep(PACE).await;
+        let _ = tokio::time::timeout(CALL_TIMEOUT, merge_patch(&api, NAME, &change)).await;
+        tokio::time::sleep(CHANGE_INTERVAL).await;
     }
     std::future::pending().await
 }

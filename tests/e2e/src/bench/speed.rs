@@ -1,15 +1,16 @@
-//! Measures how fast the machine is at the moment. On a shared machine a core may do half as much in a busy hour, and
-//! then everything that is measured takes twice as long.
+//! Measures how fast the machine is at the moment. On a shared machine a core may do half as much in a busy
+//! hour, and then everything that is measured takes twice as long.
 
 use std::hint::black_box;
 use std::time::Instant;
 
-/// Steps of one piece of work: some ten milliseconds of a core.
+/// The steps of one piece of work, which takes a core about ten milliseconds.
 const STEPS: u64 = 1_000_000;
-/// How often the work is repeated. The median counts, so that other programs disturb it less.
+/// How often the work is repeated. Using the median reduces the influence of other programs.
 const PIECES: usize = 9;
 
-/// Microseconds that a core takes for a fixed piece of work. Only programs that were built alike can be compared.
+/// Returns the microseconds that a core takes for a fixed piece of work. Results are comparable only between
+/// builds with the same profile.
 pub(crate) async fn measure_work() -> Option<u64> {
     let pieces = || {
         let mut took = [(); PIECES].map(|()| time_piece());
@@ -19,7 +20,7 @@ pub(crate) async fn measure_work() -> Option<u64> {
     tokio::task::spawn_blocking(pieces).await.ok().flatten()
 }
 
-/// Each step needs the result of the one before: that measures the speed of the core, not how much it does in parallel.
+/// Each step depends on the previous one, so this measures the speed of the core and not its parallelism.
 fn time_piece() -> u64 {
     let start = Instant::now();
     let mut state = 1_u64;

@@ -1,7 +1,7 @@
-//! What all measured systems have in common, so that they meet the same faults, clients and clocks.
+//! The interface of the measured systems, which lets them share the same faults, clients and clocks.
 //!
-//! A system knows who leads, when it is whole, and how to request a switchover. Everything else is the same for all.
-//! The result is judged by the logs of the clients, not by what the system reports.
+//! A system reports who leads and when it is whole, and can request a switchover. The result is judged by the
+//! clients' logs, not by what the system reports.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,39 +9,39 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use api::DurabilityMode;
 use api::names::{self, labels};
-use ha::Record;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::load::Load;
-use super::objects::Objects;
-use crate::client::Client;
-use crate::cluster::{Cluster, HEAL, merge};
-use crate::faults::{Expected, Fault, Operator, Victim};
+use super::load::BackgroundLoad;
+use super::objects::WatchedObjects;
+use crate::client::ClientPod;
+use crate::cluster::{Cluster, HEAL_TIMEOUT, merge};
+use crate::faults::{Expected, Fault, OperatorDeployment, Victim};
 use crate::judge;
+use crate::snapshot::record_of;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Members of every system whose settings do not say otherwise.
+/// The default number of members of every system.
 pub(crate) const MEMBERS: usize = 3;
 
-/// Who leads, as the API server shows it at one time.
+/// The leadership as the objects in the API server show it at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct View {
-    /// Who leads, by the record.
+pub(crate) struct LeaderView {
+    /// The leader that the record names.
     pub(crate) leader: Option<String>,
-    /// Grows with each change of leader.
+    /// A number that grows with each change of leader.
     pub(crate) term: u64,
     /// Whether the record allows the leader of this term to acknowledge writes.
     pub(crate) open: bool,
     /// The pod that writers are sent to.
     pub(crate) routed: Option<String>,
-    /// The role label of each pod that exists, `-` without one.
+    /// The role label of each existing pod, or `-` if it has none.
     pub(crate) roles: BTreeMap<String, String>,
 }
 
-impl View {
+impl LeaderView {
     /// Whether record, label and route name one and the same leader, whose term is open.
     pub(crate) fn agrees(&self) -> bool {
         let mut labelled = self.roles.iter().filter(|(_, role)| *role == labels::ROLE_MASTER);
@@ -53,78 +53,77 @@ impl View {
 /// How much WAL a failover lost, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Loss {
-    /// As the system reports it.
+    /// The loss that the system reports.
     pub(crate) bytes: i64,
-    /// The most that it promises to lose.
+    /// The maximum loss that the system promises.
     pub(crate) most: i64,
 }
 
-/// A system under fault.
+/// A high-availability system that the benchmark measures: Matriarch or Patroni.
 pub(crate) trait System: Sized {
-    /// What it is called in lines and tables.
+    /// The name in results and tables.
     const PEER: &'static str;
 
-    /// Creates a system with the parameters that this load needs; does not wait for it.
-    async fn form(world: &World, settings: &Value, under: Option<Load>) -> Result<Self>;
+    /// Creates a system with the parameters that this load needs. Does not wait until it is ready.
+    async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self>;
 
-    async fn remove(self, world: &World) -> Result<()>;
+    async fn remove(self, world: &E2eWorld) -> Result<()>;
 
-    /// Where clients connect: the namespace, the Service for writers, and a Secret `<name>-app` with `libpq-uri` and
-    /// `ca.crt`.
+    /// Returns where clients connect: the namespace, the write Service, and a Secret `<name>-app` with
+    /// `libpq-uri` and `ca.crt`.
     fn cluster(&self) -> &Cluster;
 
-    /// Whether the system has what this fault breaks. Other faults are not measured.
+    /// Whether the fault applies to this system. Other faults are skipped.
     fn supports(_fault: Fault) -> bool {
         true
     }
 
-    /// What must become of its leader by this fault.
+    /// How this fault must affect the system's primary.
     fn expected(fault: Fault) -> Expected {
         fault.expected()
     }
 
-    /// Waits until all members are there and agree on the leader; returns the leader.
-    async fn whole(&self, world: &World, bound: Duration) -> Result<Victim>;
+    /// Waits until all members are ready and agree on the leader, and returns the leader.
+    async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim>;
 
-    /// Who leads now, in whatever state it is.
-    async fn current_leader(&self, world: &World) -> Result<Victim>;
+    /// Returns the current leader, even if it is unhealthy.
+    async fn current_leader(&self, world: &E2eWorld) -> Result<Victim>;
 
     /// Waits until record, labels, route and databases agree again after a fault.
-    async fn wait_until_healed(&self, world: &World, client: &Client) -> Result<()>;
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()>;
 
-    /// Reads from the objects of the namespace who leads and where writers are sent. Called after each change of one of
-    /// them.
-    fn view(&self, objects: &Objects) -> Result<View>;
+    /// Derives the leader and the write route from the watched objects. It is called after every change of an
+    /// object.
+    fn view(&self, objects: &WatchedObjects) -> Result<LeaderView>;
 
-    /// What the system reports about a loss after this time (microseconds since 1970), and how much it may lose; none
-    /// when it must not lose anything.
-    async fn reported_loss(&self, _world: &World, _since: u64) -> Result<Option<Loss>> {
+    /// Returns the loss that the system reports after `since` (microseconds since 1970), or `None` if its
+    /// mode allows no loss.
+    async fn reported_loss(&self, _world: &E2eWorld, _since: u64) -> Result<Option<Loss>> {
         Ok(None)
     }
 
-    /// Asks for another leader.
-    async fn switch_over(&self, world: &World, leader: &Victim) -> Result<()>;
+    /// Requests a planned switchover to any other member.
+    async fn switch_over(&self, world: &E2eWorld, leader: &Victim) -> Result<()>;
 }
 
-/// Our own.
 #[derive(Debug)]
 pub(crate) struct Matriarch {
     cluster: Cluster,
-    operator: Operator,
+    operator: OperatorDeployment,
     instances: usize,
 }
 
 impl System for Matriarch {
     const PEER: &'static str = "matriarch";
 
-    async fn form(world: &World, settings: &Value, under: Option<Load>) -> Result<Self> {
-        let operator = Operator::find(world).await?;
+    async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
+        let operator = OperatorDeployment::find(world).await?;
         let namespace = world.namespace("bench").await?;
         let mut changes = settings.clone();
         if let Some(load) = under {
             merge(&mut changes, &json!({"spec": load.spec()}));
         }
-        let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &changes).await?;
+        let cluster = Cluster::minimal(world, &namespace, &changes).await?;
         let instances = match changes.pointer("/spec/instances") {
             None => MEMBERS,
             Some(instances) => instances.as_u64().context("instances is no number")?.try_into()?,
@@ -132,7 +131,7 @@ impl System for Matriarch {
         Ok(Self { cluster, operator, instances })
     }
 
-    async fn remove(self, world: &World) -> Result<()> {
+    async fn remove(self, world: &E2eWorld) -> Result<()> {
         world.remove_namespace(&self.cluster.namespace).await
     }
 
@@ -140,33 +139,32 @@ impl System for Matriarch {
         &self.cluster
     }
 
-    async fn whole(&self, world: &World, bound: Duration) -> Result<Victim> {
-        let seen = self.cluster.whole(world, self.instances, bound).await?;
+    async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim> {
+        let seen = self.cluster.wait_until_whole(world, self.instances, timeout).await?;
         let victim = Victim::of(&self.cluster, seen.leader_pod()?)?;
         Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }
 
-    async fn current_leader(&self, world: &World) -> Result<Victim> {
-        let seen = self.cluster.look(world).await?;
+    async fn current_leader(&self, world: &E2eWorld) -> Result<Victim> {
+        let seen = self.cluster.snapshot(world).await?;
         let leader = seen.leader().and_then(|leader| seen.member(leader)).context("nobody leads")?;
         let victim = Victim::of(&self.cluster, leader)?;
         Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }
 
-    async fn wait_until_healed(&self, world: &World, client: &Client) -> Result<()> {
-        judge::wait_for_one_primary(world, &self.cluster, client, self.instances, HEAL).await.map(drop)
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()> {
+        judge::wait_for_one_primary(world, &self.cluster, client, self.instances, HEAL_TIMEOUT)
+            .await
+            .map(drop)
     }
 
-    fn view(&self, objects: &Objects) -> Result<View> {
+    fn view(&self, objects: &WatchedObjects) -> Result<LeaderView> {
         let lease = objects.lease(&names::lease(&self.cluster.name));
         let slice = objects.slice(&names::endpoint_slice(&self.cluster.write_service, "ipv4"));
         let endpoint = slice.as_ref().and_then(|slice| slice.endpoints.as_ref()?.first());
-        let record = lease
-            .and_then(|lease| lease.annotations().get(labels::RECORD).cloned())
-            .map(|text| serde_json::from_str::<Record>(&text).context("read the record"))
-            .transpose()?;
+        let record = record_of(lease.as_deref())?;
         let leader = record.as_ref().and_then(|record| record.leader.as_ref());
-        Ok(View {
+        Ok(LeaderView {
             leader: leader.map(|leader| leader.name.0.clone()),
             term: record.as_ref().map_or(0, |record| record.epoch.0),
             open: record.as_ref().is_some_and(|record| record.fence_xid.is_some()),
@@ -175,46 +173,45 @@ impl System for Matriarch {
         })
     }
 
-    async fn reported_loss(&self, world: &World, since: u64) -> Result<Option<Loss>> {
-        let (loss, _) = wait::until("the loss is told in status.lastFailover", HEAL, async || {
-            let cluster = self.cluster.look(world).await?.cluster.context("the cluster is gone")?;
+    async fn reported_loss(&self, world: &E2eWorld, since: u64) -> Result<Option<Loss>> {
+        wait::until("the loss is reported in status.lastFailover", HEAL_TIMEOUT, async || {
+            let cluster = self.cluster.snapshot(world).await?.cluster.context("the cluster is gone")?;
             let durability = &cluster.spec.durability;
             if durability.mode == DurabilityMode::Quorum {
                 return Ok(Ok(None));
             }
-            let told = cluster.status.and_then(|status| status.last_failover);
-            // The status has whole seconds.
-            let new = told.as_ref().filter(|told| {
-                u64::try_from(told.at.0.as_microsecond()).is_ok_and(|at| at + 1_000_000 > since)
+            let failover = cluster.status.and_then(|status| status.last_failover);
+            // The status has only whole seconds, so allow for one second of rounding.
+            let new = failover.as_ref().filter(|failover| {
+                u64::try_from(failover.at.0.as_microsecond()).is_ok_and(|at| at + 1_000_000 > since)
             });
             let most = i64::try_from(durability.max_lag.as_bytes())?;
-            let loss = new.and_then(|told| told.lost_bytes).map(|bytes| Some(Loss { bytes, most }));
-            Ok(loss.ok_or_else(|| format!("{told:?}")))
+            let loss = new.and_then(|failover| failover.lost_bytes).map(|bytes| Some(Loss { bytes, most }));
+            Ok(loss.ok_or_else(|| format!("{failover:?}")))
         })
-        .await?;
-        Ok(loss)
+        .await
     }
 
-    async fn switch_over(&self, world: &World, leader: &Victim) -> Result<()> {
+    async fn switch_over(&self, world: &E2eWorld, leader: &Victim) -> Result<()> {
         self.cluster.request_switchover(world, &leader.pod).await
     }
 }
 
-/// A pod's name, and its label that people see.
+/// Returns a pod's name and its label `role`.
 fn role(pod: &Pod) -> (String, String) {
     (pod.name_any(), pod.labels().get(labels::ROLE).cloned().unwrap_or_else(|| "-".to_owned()))
 }
 
-/// Creates a system and waits until it is whole; removes it when that fails.
+/// Creates a system and waits until it is whole. Removes the system if that fails.
 pub(crate) async fn form_whole<S: System>(
-    world: &World,
+    world: &E2eWorld,
     settings: &Value,
-    under: Option<Load>,
-    bound: Duration,
+    under: Option<BackgroundLoad>,
+    timeout: Duration,
 ) -> Result<S> {
     let start = Instant::now();
     let system = S::form(world, settings, under).await?;
-    match system.whole(world, bound).await {
+    match system.wait_until_whole(world, timeout).await {
         Ok(_) => {
             world.say(format!("{} formed within {:.0} s", S::PEER, start.elapsed().as_secs_f64()));
             Ok(system)

@@ -1,22 +1,22 @@
-//! Makes a Markdown table of percentiles by nearest rank, so that each value was really measured.
+//! Renders a Markdown table of percentiles. They use the nearest rank, so each value was really measured.
 //!
-//! Failed repetitions are counted, and their times are included: without them a system would look better the more often
-//! it fails. There is no 99th percentile of less than a hundred repetitions, since it would be their maximum.
+//! The times of failed repetitions are included, because otherwise a system would look better the more often
+//! it fails. The 99th percentile is omitted below 100 repetitions, where it would equal the maximum.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::line::{Line, Series};
+use super::line::{ResultLine, Series};
 use super::targets::target;
 use crate::faults::Fault;
 
-/// Repetitions that a 99th percentile needs.
-const ENOUGH: usize = 100;
-/// No change of the manifest.
-const DEFAULTS: &str = "{}";
+const MIN_REPETITIONS_FOR_P99: usize = 100;
+/// The empty merge patch.
+const DEFAULT_SETTINGS: &str = "{}";
 
-/// Renders one row per fault and system, in the order of [`Fault`]. Other systems and settings come below our defaults.
-pub(crate) fn table(lines: &[Line]) -> String {
+/// Renders one row per fault and system, in the order of [`Fault`]. Other systems and settings come below our
+/// defaults.
+pub(crate) fn table(lines: &[ResultLine]) -> String {
     let groups = grouped(lines);
     let ranks = ranks(groups.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0));
     let names: Vec<&str> = ranks.iter().map(|(name, _)| *name).collect();
@@ -46,50 +46,52 @@ pub(crate) fn table(lines: &[Line]) -> String {
     out
 }
 
-fn gaps(lines: &[&Line], kind: &str) -> Vec<u64> {
+fn gaps(lines: &[&ResultLine], kind: &str) -> Vec<u64> {
     sorted(lines.iter().filter_map(|line| line.gap_ms.get(kind).copied()))
 }
 
 /// The percentiles that are meaningful for this number of repetitions.
 fn ranks(repetitions: usize) -> Vec<(&'static str, usize)> {
     let all = [("p50", 50), ("p90", 90), ("p99", 99), ("max", 100)];
-    all.into_iter().filter(|(_, percent)| *percent != 99 || repetitions >= ENOUGH).collect()
+    all.into_iter().filter(|(_, percent)| *percent != 99 || repetitions >= MIN_REPETITIONS_FOR_P99).collect()
 }
 
-/// A single value is shown as it is.
+/// Formats the percentiles of `values`. A single value is shown only once.
 fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
     if values.len() < 2 {
         return shown(values.first().copied());
     }
-    let figure = |percent| percentile(values, percent).filter(|_| percent != 99 || values.len() >= ENOUGH);
+    let figure = |percent| {
+        percentile(values, percent).filter(|_| percent != 99 || values.len() >= MIN_REPETITIONS_FOR_P99)
+    };
     let figures: Vec<String> = ranks.iter().map(|(_, percent)| shown(figure(*percent))).collect();
     figures.join(" / ")
 }
 
-/// Renders a table of the writes that isolated primaries acknowledged, by fault and setting. Returns `None` if no
-/// repetition measured that.
-pub(crate) fn isolated(lines: &[Line]) -> Option<String> {
+/// Renders a table of the writes that isolated primaries acknowledged, by fault and setting. Returns `None`
+/// if no repetition measured that.
+pub(crate) fn isolated(lines: &[ResultLine]) -> Option<String> {
     let mut out = String::from(
         "| fault | system | repetitions | acknowledged after the cut | for at most ms |\n|---|---|---|---|---|\n",
     );
     let mut any = false;
     for ((series, fault), lines) in grouped(lines) {
-        let told: Vec<_> = lines.iter().filter_map(|line| line.isolated).collect();
-        let Some(longest) = told.iter().map(|told| told.for_ms).max() else { continue };
-        let rows: u64 = told.iter().map(|told| told.acknowledged).sum();
-        let _ = writeln!(out, "| {fault} | {} | {} | {rows} | {longest} |", system(&series), told.len());
+        let isolated: Vec<_> = lines.iter().filter_map(|line| line.isolated).collect();
+        let Some(longest) = isolated.iter().map(|it| it.for_ms).max() else { continue };
+        let rows: u64 = isolated.iter().map(|it| it.acknowledged).sum();
+        let _ = writeln!(out, "| {fault} | {} | {} | {rows} | {longest} |", system(&series), isolated.len());
         any = true;
     }
     any.then_some(out)
 }
 
 /// Groups lines by series and fault, in the order of the table.
-pub(crate) fn grouped(lines: &[Line]) -> Vec<((Series, String), Vec<&Line>)> {
+pub(crate) fn grouped(lines: &[ResultLine]) -> Vec<((Series, String), Vec<&ResultLine>)> {
     let place = |name: &str| Fault::all().position(|fault| fault.name() == name).unwrap_or(usize::MAX);
-    let mut groups: BTreeMap<(usize, &str, bool, Series), Vec<&Line>> = BTreeMap::new();
+    let mut groups: BTreeMap<(usize, &str, bool, Series), Vec<&ResultLine>> = BTreeMap::new();
     for line in lines {
         let series = line.series();
-        let key = (place(&line.fault), line.fault.as_str(), series.settings != DEFAULTS, series);
+        let key = (place(&line.fault), line.fault.as_str(), series.settings != DEFAULT_SETTINGS, series);
         groups.entry(key).or_default().push(line);
     }
     groups.into_iter().map(|((_, fault, _, series), lines)| ((series, fault.to_owned()), lines)).collect()
@@ -97,7 +99,7 @@ pub(crate) fn grouped(lines: &[Line]) -> Vec<((Series, String), Vec<&Line>)> {
 
 /// The label of a series in a table: the system, and any non-default settings and options.
 pub(crate) fn system(series: &Series) -> String {
-    let settings = (series.settings != DEFAULTS).then(|| format!("`{}`", series.settings));
+    let settings = (series.settings != DEFAULT_SETTINGS).then(|| format!("`{}`", series.settings));
     let options = series.options.iter().map(|option| option.replace('-', " "));
     [series.peer.clone()].into_iter().chain(settings).chain(options).collect::<Vec<_>>().join(", ")
 }
@@ -123,8 +125,8 @@ mod tests {
     use super::super::isolated::Isolated;
     use super::*;
 
-    fn line(fault: &str, kept: u64) -> Line {
-        Line {
+    fn line(fault: &str, kept: u64) -> ResultLine {
+        ResultLine {
             fault: fault.to_owned(),
             peer: "matriarch".to_owned(),
             settings: serde_json::json!({}),
@@ -133,7 +135,7 @@ mod tests {
             work_us: Some(12),
             gap_ms: [("kept".to_owned(), kept)].into(),
             acknowledged: 10,
-            ..Line::default()
+            ..ResultLine::default()
         }
     }
 
@@ -147,8 +149,8 @@ mod tests {
 
     #[test]
     fn a_failed_repetition_is_counted_and_so_are_its_times() {
-        let failed = Line { failure: Some("not whole".to_owned()), lost: 2, ..line("delete", 90_000) };
-        let never = Line {
+        let failed = ResultLine { failure: Some("not whole".to_owned()), lost: 2, ..line("delete", 90_000) };
+        let never = ResultLine {
             failure: Some("not whole".to_owned()),
             gap_ms: BTreeMap::new(),
             epoch_ms: None,
@@ -169,10 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn other_systems_and_settings_stand_below_ours() {
-        let other = Line { peer: "other".to_owned(), ..line("postmaster", 5000) };
-        let loaded = Line { under: Some("pgbench".to_owned()), ..line("postmaster", 800) };
-        let changed = Line { settings: serde_json::json!({"a": 1}), ..line("postmaster", 900) };
+    fn other_systems_and_settings_come_below_our_defaults() {
+        let other = ResultLine { peer: "other".to_owned(), ..line("postmaster", 5000) };
+        let loaded = ResultLine { under: Some("pgbench".to_owned()), ..line("postmaster", 800) };
+        let changed = ResultLine { settings: serde_json::json!({"a": 1}), ..line("postmaster", 900) };
         let table = table(&[changed, other, loaded, line("delete", 700), line("postmaster", 600)]);
         let systems: Vec<&str> = table.lines().skip(2).filter_map(|row| row.split(" | 1 |").next()).collect();
         assert_eq!(
@@ -189,17 +191,17 @@ mod tests {
 
     #[test]
     fn what_an_isolated_primary_acknowledged_is_a_table_of_its_own() {
-        let told = |acknowledged, for_ms| Some(Isolated { acknowledged, for_ms });
-        let cut = |isolated| Line { isolated, ..line("node-network", 1) };
+        let counted = |acknowledged, for_ms| Some(Isolated { acknowledged, for_ms });
+        let cut = |isolated| ResultLine { isolated, ..line("node-network", 1) };
         assert_eq!(isolated(&[line("delete", 1)]), None);
-        let table = isolated(&[cut(told(0, 0)), cut(told(3, 70)), line("delete", 1)]).unwrap();
+        let table = isolated(&[cut(counted(0, 0)), cut(counted(3, 70)), line("delete", 1)]).unwrap();
         let rows: Vec<&str> = table.lines().skip(2).collect();
         assert_eq!(rows, ["| node-network | matriarch | 2 | 3 | 70 |"]);
     }
 
     #[test]
     fn the_99th_percentile_needs_a_hundred_repetitions() {
-        let lines: Vec<Line> = (1..=100).map(|ms| line("delete", ms)).collect();
+        let lines: Vec<ResultLine> = (1..=100).map(|ms| line("delete", ms)).collect();
         assert!(table(&lines).contains("kept connections: p50 / p90 / p99 / max ms"));
         assert!(table(&lines).contains("| 100 | 0 | - | 50 / 90 / 99 / 100 |"));
         assert!(table(&lines[..99]).contains("| 99 | 0 | - | 50 / 90 / 99 |"), "the longest is 99");

@@ -3,34 +3,31 @@
 use super::line::{self, Series};
 use crate::faults::Fault;
 
-/// Longest time without an acknowledgement, in milliseconds.
+/// Percentiles of the longest time without an acknowledgement, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct GapTarget {
     pub(crate) p50: u64,
     pub(crate) p99: u64,
 }
 
-/// What a change of an unrelated slice may add: kube-proxy then waits up to a second (K4).
-const SLICE_CHANGES: u64 = 1000;
+/// Changes of an unrelated EndpointSlice can make kube-proxy wait for up to a second (K4).
+const SLICE_CHANGES_MS: u64 = 1000;
 
-/// The target under background load.
-const UNDER_LOAD: Target = Target { p50: 600, p99: 1500 };
+const UNDER_LOAD: GapTarget = GapTarget { p50: 600, p99: 1500 };
 
-/// The target of Matriarch with default settings, three members and one acknowledgement; none when the design has no
-/// number.
-pub(crate) fn target(fault: &str, of: &Series) -> Option<Target> {
-    let more = match of.options.as_slice() {
-        [] => 0,
-        [option] if option == line::SLICE_CHANGES => SLICE_CHANGES,
-        // Under load, all faults have the same target.
-        [option] if option.starts_with("under ") && of.peer == "matriarch" && of.settings == "{}" => {
-            return Some(UNDER_LOAD);
-        }
-        _ => return None,
-    };
+/// Returns the target for Matriarch with default settings (three members, one acknowledgement), or `None` if
+/// the design sets no target.
+pub(crate) fn target(fault: &str, of: &Series) -> Option<GapTarget> {
     if of.peer != "matriarch" || of.settings != "{}" {
         return None;
     }
+    let more = match of.options.as_slice() {
+        [] => 0,
+        [option] if option == line::SLICE_CHANGES => SLICE_CHANGES_MS,
+        // Under load, all faults have the same target.
+        [option] if option.starts_with("under ") => return Some(UNDER_LOAD),
+        _ => return None,
+    };
     let fault = Fault::all().find(|known| known.name() == fault)?;
     let (p50, p99) = match fault {
         Fault::Switchover => (500, 1500),
@@ -41,7 +38,7 @@ pub(crate) fn target(fault: &str, of: &Series) -> Option<Target> {
         Fault::AgentFrozen => (3000, 5000),
         _ => return None,
     };
-    Some(Target { p50: p50 + more, p99: p99 + more })
+    Some(GapTarget { p50: p50 + more, p99: p99 + more })
 }
 
 #[cfg(test)]
@@ -49,17 +46,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_of_a_known_fault_and_k4_adds_a_second() {
+    fn only_known_faults_have_targets_and_slice_changes_add_a_second() {
         let of = |settings: &str, options: &[&str]| Series {
             peer: "matriarch".to_owned(),
             settings: settings.to_owned(),
             options: options.iter().map(|option| (*option).to_owned()).collect(),
         };
         let usual = of("{}", &[]);
-        assert_eq!(target("postmaster", &usual), Some(Target { p50: 600, p99: 1500 }));
+        assert_eq!(target("postmaster", &usual), Some(GapTarget { p50: 600, p99: 1500 }));
         assert_eq!(
             target("postmaster", &of("{}", &["slice-changes"])),
-            Some(Target { p50: 1600, p99: 2500 })
+            Some(GapTarget { p50: 1600, p99: 2500 })
         );
         assert_eq!(target("delete", &of("{}", &["under dirty-pages"])), Some(UNDER_LOAD));
         assert_eq!(target("api-down", &usual), None);

@@ -1,7 +1,8 @@
-//! What happened around a fault, by time: who led, which label each member had, how many writes were acknowledged.
+//! Records over time who led around a fault, which label each member had, and how many writes were
+//! acknowledged.
 //!
-//! Writes are counted by the logs of the clients, at the time of the acknowledgement. Roles are read from the API
-//! server; while it does not answer, the picture shows none.
+//! Writes come from the clients' logs and count at the time of their acknowledgement. Roles come from the API
+//! server, so the picture shows none while it does not answer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,29 +13,29 @@ use anyhow::{Context, Result};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::objects::Objects;
-use super::system::{System, View};
-use crate::world::{World, now};
+use super::objects::WatchedObjects;
+use super::system::{LeaderView, System};
+use crate::world::{E2eWorld, now};
 
-/// Width of a bucket, in milliseconds.
-pub(crate) const BUCKET: u64 = 50;
-/// Nothing is known.
+pub(crate) const BUCKET_MS: u64 = 50;
+/// The value of a band while the API server does not answer.
 pub(crate) const UNKNOWN: &str = "?";
-/// No pod, or none with a label.
+/// The value of a band when there is no leader, pod or label.
 pub(crate) const NOBODY: &str = "-";
 
 /// What the API server showed over time.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
-    /// Each change of the view, with its time in microseconds since 1970. `None` means that the state was unknown.
-    views: RefCell<Vec<(u64, Option<View>)>>,
+pub(crate) struct ViewHistory {
+    /// Each change of the view, with its time in microseconds since 1970. `None` means that the state was
+    /// unknown.
+    views: RefCell<Vec<(u64, Option<LeaderView>)>>,
 }
 
-impl Observed {
-    /// Watches until it is dropped.
-    pub(crate) async fn observe<S: System>(&self, world: &World, system: &S) -> Infallible {
+impl ViewHistory {
+    /// Records every change of the view until the future is dropped.
+    pub(crate) async fn observe<S: System>(&self, world: &E2eWorld, system: &S) -> Infallible {
         loop {
-            let (objects, changes) = Objects::watch(world, &system.cluster().namespace);
+            let (objects, changes) = WatchedObjects::watch(world, &system.cluster().namespace);
             let mut changes = pin!(changes);
             while let Some(known) = changes.next().await {
                 let view = known.then(|| system.view(&objects));
@@ -43,27 +44,27 @@ impl Observed {
         }
     }
 
-    fn add(&self, at: u64, view: Option<View>) {
+    fn add(&self, at: u64, view: Option<LeaderView>) {
         let mut views = self.views.borrow_mut();
         if views.last().is_none_or(|(_, last)| *last != view) {
             views.push((at, view));
         }
     }
 
-    /// The newest state that is known.
-    pub(crate) fn last(&self) -> Option<View> {
+    /// Returns the newest known view.
+    pub(crate) fn last(&self) -> Option<LeaderView> {
         self.views.borrow().iter().rev().find_map(|(_, view)| view.clone())
     }
 
-    /// When a term after `term` was first seen open.
+    /// Returns when a term after `term` was first seen open.
     pub(crate) fn opened_after(&self, term: u64) -> Option<u64> {
         let views = self.views.borrow();
         let mut known = views.iter().filter_map(|(at, view)| Some((at, view.as_ref()?)));
         known.find(|(_, view)| view.term > term && view.open).map(|(at, _)| *at)
     }
 
-    /// The longest time in this interval in which record, labels and route did not name the same leader, in
-    /// milliseconds. While nothing is known, the last known state counts.
+    /// Returns the longest time in this interval, in milliseconds, in which record, labels and route did not
+    /// name the same leader. While the state is unknown, the last known state counts.
     pub(crate) fn longest_disagreement(&self, from: u64, to: u64) -> u64 {
         let (mut longest, mut since) = (0, None);
         let views = self.views.borrow();
@@ -80,17 +81,21 @@ impl Observed {
     }
 
     /// Builds the timeline around the fault. All three times are in microseconds since 1970.
-    pub(crate) fn timeline(&self, acks: &Acks, from: u64, fault: u64, to: u64) -> Timeline {
+    pub(crate) fn timeline(&self, acks: &Acks, from: u64, fault: u64, to: u64) -> FaultTimeline {
         let ms = |at: u64| {
             i64::try_from(at / 1000).unwrap_or(i64::MAX) - i64::try_from(fault / 1000).unwrap_or(i64::MAX)
         };
-        let mut timeline =
-            Timeline { start_ms: ms(from), end_ms: ms(to), bucket_ms: BUCKET, ..Timeline::default() };
-        let buckets = usize::try_from((to.saturating_sub(from) / 1000).div_ceil(BUCKET)).unwrap_or(0);
+        let mut timeline = FaultTimeline {
+            start_ms: ms(from),
+            end_ms: ms(to),
+            bucket_ms: BUCKET_MS,
+            ..FaultTimeline::default()
+        };
+        let buckets = usize::try_from((to.saturating_sub(from) / 1000).div_ceil(BUCKET_MS)).unwrap_or(0);
         for (kind, times) in acks {
             let mut counts = vec![0; buckets];
             for at in times.iter().filter(|at| (from..to).contains(at)) {
-                let bucket = usize::try_from((at - from) / 1000 / BUCKET).unwrap_or(usize::MAX);
+                let bucket = usize::try_from((at - from) / 1000 / BUCKET_MS).unwrap_or(usize::MAX);
                 if let Some(count) = counts.get_mut(bucket) {
                     *count += 1;
                 }
@@ -108,18 +113,18 @@ impl Observed {
                 let open = if view.open { "" } else { " …" };
                 format!("{} {}{open}", view.leader.as_deref().unwrap_or(NOBODY), view.term)
             });
-            turn(&mut timeline.leader, at, leader.as_deref().unwrap_or(UNKNOWN));
+            push_change(&mut timeline.leader, at, leader.as_deref().unwrap_or(UNKNOWN));
             for (name, band) in &mut timeline.roles {
                 let role = view.as_ref().map(|view| view.roles.get(name).map_or(NOBODY, String::as_str));
-                turn(band, at, role.unwrap_or(UNKNOWN));
+                push_change(band, at, role.unwrap_or(UNKNOWN));
             }
         }
         timeline
     }
 }
 
-/// Adds a value unless it equals the last one. Of two values at one time the later one counts.
-fn turn(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
+/// Adds a value unless it equals the last one. A value replaces an earlier one with the same time.
+fn push_change(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
     if band.last().is_some_and(|(last, _)| *last == at) {
         band.pop();
     }
@@ -131,7 +136,7 @@ fn turn(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
 /// The data of a picture. Times are in milliseconds after the fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Timeline {
+pub(crate) struct FaultTimeline {
     pub(crate) start_ms: i64,
     pub(crate) end_ms: i64,
     pub(crate) bucket_ms: u64,
@@ -148,8 +153,8 @@ pub(crate) type Acks = BTreeMap<String, Vec<u64>>;
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Entry {
-    Whose { mode: String },
+enum ClientLogLine {
+    Header { mode: String },
     Attempt { outcome: String, ended: u64 },
 }
 
@@ -161,8 +166,8 @@ pub(crate) fn acknowledged(log: &str) -> Result<Acks> {
         match serde_json::from_str(line)
             .with_context(|| format!("line {} of the client's log", number + 1))?
         {
-            Entry::Whose { mode } => kind = (mode != "read").then_some(mode),
-            Entry::Attempt { outcome, ended } => {
+            ClientLogLine::Header { mode } => kind = (mode != "read").then_some(mode),
+            ClientLogLine::Attempt { outcome, ended } => {
                 if let Some(kind) = &kind
                     && outcome == "ok"
                 {
@@ -178,9 +183,9 @@ pub(crate) fn acknowledged(log: &str) -> Result<Acks> {
 mod tests {
     use super::*;
 
-    fn view(leader: &str, term: u64, open: bool, roles: &[(&str, &str)]) -> View {
+    fn view(leader: &str, term: u64, open: bool, roles: &[(&str, &str)]) -> LeaderView {
         let roles = roles.iter().map(|(name, role)| ((*name).to_owned(), (*role).to_owned())).collect();
-        View { leader: Some(leader.to_owned()), term, open, routed: Some(leader.to_owned()), roles }
+        LeaderView { leader: Some(leader.to_owned()), term, open, routed: Some(leader.to_owned()), roles }
     }
 
     #[test]
@@ -200,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_apart_until_record_label_and_route_agree() {
-        let observed = Observed::default();
+    fn a_disagreement_lasts_until_record_label_and_route_agree() {
+        let observed = ViewHistory::default();
         let one = view("pg-0", 1, true, &[("pg-0", "master"), ("pg-1", "replica")]);
         let both = view("pg-1", 2, true, &[("pg-0", "master"), ("pg-1", "master")]);
         let other = view("pg-1", 2, true, &[("pg-0", "replica"), ("pg-1", "master")]);
-        let stale = View { routed: Some("pg-0".to_owned()), ..other.clone() };
+        let stale = LeaderView { routed: Some("pg-0".to_owned()), ..other.clone() };
         for (at, view) in [(1, Some(one)), (5, Some(stale)), (6, None), (8, Some(both)), (9, Some(other))] {
             observed.add(at * 1_000_000, view);
         }
@@ -217,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_timeline_counts_in_buckets_and_keeps_only_changes() {
-        let observed = Observed::default();
+        let observed = ViewHistory::default();
         let before = view("pg-0", 1, true, &[("pg-0", "master"), ("pg-1", "replica")]);
         observed.add(500_000, Some(before.clone()));
         observed.add(600_000, Some(before));
@@ -239,6 +244,6 @@ mod tests {
         assert_eq!(band(&timeline.roles["pg-0"]), ["-1000 master", "100 ?", "300 -"]);
         assert_eq!(band(&timeline.roles["pg-1"]), ["-1000 replica", "100 ?", "300 replica", "400 master"]);
         let text = serde_json::to_string(&timeline).unwrap();
-        assert_eq!(serde_json::from_str::<Timeline>(&text).unwrap(), timeline);
+        assert_eq!(serde_json::from_str::<FaultTimeline>(&text).unwrap(), timeline);
     }
 }

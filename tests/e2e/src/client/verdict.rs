@@ -1,7 +1,7 @@
 //! The results of clients: a summary of each log, and the verdict on all logs and the database.
 //!
-//! The test client (`tests/client`) compares logs and database. This module reads its report and describes what is
-//! wrong.
+//! The test client (`tests/client`) compares logs and database. This module reads its report and describes
+//! what is wrong.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,16 +11,17 @@ use serde::Deserialize;
 
 use crate::world::show;
 
-/// Longer gaps, in milliseconds, are shown with the failures that clients had.
-const UNUSUAL: u64 = 3800;
+/// When a gap is longer than this, the failures that the clients saw are printed with it.
+const UNUSUAL_GAP_MS: u64 = 3800;
 
-/// A stretch without an acknowledged write.
+/// A period without an acknowledged write.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Gap {
     pub(crate) ms: u64,
 }
 
-/// Summary of the log of one writer, compared with the database when that was asked for.
+/// The summary of one writer's log. The fields from `lost` on are set only after a comparison with the
+/// database.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) writer: String,
@@ -28,14 +29,13 @@ pub(crate) struct Judgement {
     pub(crate) mode: String,
     #[serde(default)]
     workload: String,
-    /// Acknowledged.
+    /// The number of acknowledged attempts.
     pub(crate) ok: u64,
-    /// Refused.
+    /// The number of refused attempts.
     pub(crate) error: u64,
     pub(crate) unknown: u64,
-    /// Acknowledged attempts that began within the window.
+    /// Acknowledged attempts that began within the requested time window.
     pub(crate) ok_begun: u64,
-    /// The longest stretch without an acknowledgement.
     pub(crate) longest_gap: Gap,
     /// The number of answers by server.
     pub(crate) servers: BTreeMap<String, u64>,
@@ -43,7 +43,7 @@ pub(crate) struct Judgement {
     pub(crate) failures: BTreeMap<String, u64>,
     /// Reads that a primary answered.
     pub(crate) from_primary: u64,
-    /// Acknowledged and missing.
+    /// Acknowledged rows that are missing in the database.
     #[serde(default)]
     pub(crate) lost: u64,
     /// Rows that exist more than once.
@@ -64,25 +64,24 @@ pub(crate) struct Judgement {
     /// Balances that do not match the stored transfers. A wrong total counts too.
     #[serde(default)]
     unbalanced: u64,
-    /// Acknowledged by a member after another one had acknowledged on a later timeline.
+    /// Writes that a member acknowledged after another member had acknowledged one on a later timeline.
     #[serde(default)]
     stale: u64,
-    /// Acknowledged and found.
+    /// Acknowledged rows that are in the database.
     #[serde(default)]
     pub(crate) found: u64,
-    /// Numbers of rows that went wrong.
+    /// The numbers of some rows with violations.
     #[serde(default)]
     pub(crate) examples: Vec<String>,
 }
 
 impl Judgement {
-    /// Whether it writes single rows.
     pub(super) fn is_of_rows(&self) -> bool {
         ["", "rows"].contains(&self.workload.as_str())
     }
 
-    /// Names the log by its workload when it has no single rows, since the gap of a transfer cannot be compared with
-    /// that of a row.
+    /// Sets `mode` to the name of the workload unless it writes single rows, because the gap of a transfer
+    /// cannot be compared with that of a row.
     pub(super) fn by_workload(mut self) -> Self {
         if !self.is_of_rows() {
             self.mode.clone_from(&self.workload);
@@ -90,8 +89,8 @@ impl Judgement {
         self
     }
 
-    /// Describes all violations except lost rows. Asynchronous mode can only lose the tail of the WAL, so these checks
-    /// apply to it too.
+    /// Describes all violations except lost rows. Asynchronous mode can only lose the tail of the WAL, so
+    /// these checks apply to it too.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -125,10 +124,9 @@ impl fmt::Display for Judgement {
     }
 }
 
-/// All logs judged together.
+/// The result of comparing the logs of all clients with the database.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Verdict {
-    /// By log.
     pub(crate) writers: Vec<Judgement>,
     /// The members that acknowledged writes.
     members: Members,
@@ -139,7 +137,6 @@ pub(crate) struct Verdict {
     pub(super) missing_logs: Vec<String>,
 }
 
-/// What was found about members.
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Members {
     /// Pairs of members that acted as primary on one timeline at once.
@@ -150,7 +147,7 @@ struct Members {
 }
 
 impl Verdict {
-    /// Everything that is wrong, except for lost rows.
+    /// Describes every violation except lost rows.
     pub(crate) fn wrong(&self) -> Vec<String> {
         let mut wrong: Vec<String> = self.writers.iter().filter_map(Judgement::wrong).collect();
         let pairs = |what: &str, of: &Members| {
@@ -165,26 +162,25 @@ impl Verdict {
         wrong
     }
 
-    /// Acknowledged rows that were found, and those that were not.
+    /// Returns how many acknowledged rows were found, and how many were lost.
     pub(crate) fn found_and_lost(&self) -> (u64, u64) {
         let sum = |count: fn(&Judgement) -> u64| self.writers.iter().map(count).sum();
         (sum(|log| log.found), sum(|log| log.lost))
     }
 }
 
-/// The longest gap of each mode, as text, and of all, in milliseconds.
+/// Returns a text with the longest gap of each kind of writer, and the longest gap overall.
 pub(crate) fn gaps(logs: &[Judgement]) -> (String, Duration) {
     let writers = || logs.iter().filter(|log| log.mode != "read");
     let text = writers().map(|log| format!("{} {} ms", log.mode, log.longest_gap.ms)).collect::<Vec<_>>();
     let longest = writers().map(|log| log.longest_gap.ms).max().unwrap_or(0);
     let mut text = text.join(", ");
-    if longest > UNUSUAL {
+    if longest > UNUSUAL_GAP_MS {
         text = format!("{text}; {}", list(logs));
     }
     (text, Duration::from_millis(longest))
 }
 
-/// Logs as text.
 pub(crate) fn list(logs: &[Judgement]) -> String {
     logs.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
@@ -209,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_answer_and_two_at_once_are_wrong_and_a_lost_row_is_counted() {
+    fn stale_acks_and_two_primaries_are_violations_and_lost_rows_are_only_counted() {
         assert!(verdict(&json!({"found": 9}), &[], 0).wrong().is_empty());
         let lost = verdict(&json!({"found": 7, "lost": 2}), &[], 0);
         assert_eq!((lost.wrong().len(), lost.found_and_lost()), (0, (7, 2)));

@@ -1,22 +1,22 @@
-//! Changes the wall clock of the PostgreSQL of one member. All nodes of the rig share one clock, so this needs an image
-//! that can change its own.
+//! Steps the wall clock of one member's PostgreSQL. All nodes of the rig share one clock, so this needs an
+//! image that fakes the time.
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 
 use super::Victim;
 use super::processes::exec;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// The file from which the image `rig.test/pg-clock` reads by how many seconds its clock is changed.
-const FILE: &str = "/dev/shm/clock";
+/// The image `rig.test/pg-clock` reads its clock offset in seconds from this file.
+const OFFSET_FILE: &str = "/dev/shm/clock";
 
-/// Changes the clock, and checks the result.
-pub(super) async fn step(world: &World, victim: &Victim, seconds: i64) -> Result<()> {
-    let script = format!("echo {seconds} > {FILE} && date +%s");
-    let told = exec(world, &victim.namespace, &victim.pod, &["sh", "-c", &script]).await?;
-    let told: i64 = told.trim().parse().context("read what `date` says")?;
-    let moved = told - Timestamp::now().as_second();
+/// Sets the clock offset, and checks that it takes effect.
+pub(super) async fn step(world: &E2eWorld, victim: &Victim, seconds: i64) -> Result<()> {
+    let script = format!("echo {seconds} > {OFFSET_FILE} && date +%s");
+    let printed = exec(world, &victim.namespace, &victim.pod, &["sh", "-c", &script]).await?;
+    let printed: i64 = printed.trim().parse().context("read what `date` says")?;
+    let moved = printed - Timestamp::now().as_second();
     ensure!(
         (moved - seconds).abs() < 60,
         "the clock of {} does not step: run it with --settings '{{\"spec\":{{\"image\":\"rig.test/pg-clock:17\"}}}}'",
@@ -25,7 +25,6 @@ pub(super) async fn step(world: &World, victim: &Victim, seconds: i64) -> Result
     Ok(())
 }
 
-/// Removes the change.
-pub(super) async fn reset(world: &World, namespace: &str, pod: &str) -> Result<()> {
-    exec(world, namespace, pod, &["rm", "-f", FILE]).await.map(drop)
+pub(super) async fn reset(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()> {
+    exec(world, namespace, pod, &["rm", "-f", OFFSET_FILE]).await.map(drop)
 }

@@ -2,28 +2,29 @@
 
 use clap::ValueEnum as _;
 
-/// A fault of the primary, or of what is around it.
+/// A fault of the primary or of its environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Fault {
     /// No fault: a planned switchover.
     Switchover,
     /// `kill -9` of the postmaster alone.
     Postmaster,
-    /// `kill -9` of a client's backend: PostgreSQL ends all others, and starts nothing again by itself.
+    /// `kill -9` of a client's backend. PostgreSQL then ends all other processes and does not restart by
+    /// itself.
     Backend,
     /// `kill -9` of the checkpointer.
     Checkpointer,
-    /// `kill -9` of one of its walsenders.
+    /// `kill -9` of one of the primary's walsenders.
     Walsender,
     /// SIGKILL to every process of the container at once, PID 1 included (K8).
     Container,
     /// SIGKILL of the runtime's shim, the parent of PID 1.
     Shim,
-    /// The pod deleted, with its whole grace period.
+    /// The primary's pod is deleted with its full grace period.
     Delete,
-    /// The pod deleted with a grace period of 0.
+    /// The primary's pod is deleted with a grace period of 0.
     DeleteByForce,
-    /// The pod deleted while the operator is scaled to 0.
+    /// The primary's pod is deleted while the operator is scaled to 0.
     #[value(name = "delete-controller-down")]
     DeleteOperatorDown,
     /// The primary's node is cordoned, and its pod is evicted.
@@ -42,9 +43,9 @@ pub(crate) enum Fault {
     AgentFrozen,
     /// SIGSTOP of PID 1.
     SupervisorFrozen,
-    /// SIGSTOP of the postmaster: sessions go on, new ones are not answered.
+    /// SIGSTOP of the postmaster. Existing sessions continue, and new connections get no answer.
     PostmasterFrozen,
-    /// The freezer holds every process of the container; it thaws after the failover.
+    /// The cgroup freezer stops every process of the container until after the failover.
     PodFrozen,
     /// SIGKILL of PID 1 alone; the kernel then kills the container's other processes.
     SupervisorKilled,
@@ -64,13 +65,13 @@ pub(crate) enum Fault {
     StandbyWalreceiver,
     /// SIGSTOP of the walreceiver of one standby, which falls behind.
     StandbyBehind,
-    /// The freezer holds every process of one standby.
+    /// The cgroup freezer stops every process of one standby.
     StandbyFrozen,
-    /// Everything on one standby's volume deleted, and its container killed.
+    /// One standby's volume is erased and its container killed.
     StandbyVolumeLost,
     /// The primary's wall clock steps an hour forward. Needs an image whose clock can be stepped.
     ClockForward,
-    /// The same, an hour back.
+    /// The primary's wall clock steps an hour back. Needs an image whose clock can be stepped.
     ClockBack,
     /// The primary's node is cordoned.
     Cordon,
@@ -92,35 +93,35 @@ pub(crate) enum Fault {
     ApiKilled,
     /// The API server answers pods two seconds late.
     ApiSlow,
-    /// The API server refuses one request of three that pods send, with 409, 429 or 500.
+    /// The API server refuses every third request from pods with 409, 429 or 500.
     ApiFailing,
-    /// SIGSTOP of etcd: the API server answers with errors, late.
+    /// SIGSTOP of etcd: the API server answers with errors after a long delay.
     EtcdFrozen,
-    /// SIGKILL of etcd: the API server answers with errors, soon.
+    /// SIGKILL of etcd: the API server quickly answers with errors.
     EtcdKilled,
-    /// The operator scaled to 0.
+    /// The operator is scaled to 0.
     #[value(name = "controller-down")]
     OperatorDown,
     /// SIGKILL of every process of the operator.
     #[value(name = "controller-killed")]
     OperatorKilled,
-    /// Somebody removes the label `role` from the primary's pod.
+    /// The label `role` is removed from the primary's pod.
     LabelRemoved,
-    /// Somebody writes `replica` into that label.
+    /// The label `role` of the primary's pod is set to `replica`.
     LabelEdited,
-    /// Somebody adds a selector that matches every member to the write Service.
+    /// A selector that matches every member is added to the write Service.
     ServiceEdited,
-    /// Somebody deletes the EndpointSlice of the write Service.
+    /// The EndpointSlice of the write Service is deleted.
     SliceDeleted,
-    /// Somebody changes the address in the EndpointSlice of the write Service.
+    /// The address in the EndpointSlice of the write Service is changed.
     SliceEdited,
-    /// Somebody deletes the Lease that holds the record.
+    /// The Lease that holds the record is deleted.
     RecordDeleted,
-    /// Somebody edits the record in its Lease. Deleting the Lease ends this fault.
+    /// The record is edited in its Lease. Deleting the Lease ends this fault.
     RecordEdited,
 }
 
-/// How a fault must affect the primary, the smallest effect first.
+/// How a fault must affect the primary. The variants are ordered from the smallest effect to the largest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Expected {
     /// The epoch stays the same, and writes continue.
@@ -131,7 +132,7 @@ pub(crate) enum Expected {
     NewEpoch,
 }
 
-/// One fault, or two: the second concerns the member that leads once the first has had its effect.
+/// One fault, or two in a row. The second hits the member that leads after the first has taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FaultSequence {
     pub(crate) first: Fault,
@@ -156,7 +157,6 @@ impl FaultSequence {
         }
     }
 
-    /// A human-readable description.
     pub(crate) fn about(self) -> String {
         match self.then {
             None => self.first.about().to_owned(),
@@ -164,7 +164,7 @@ impl FaultSequence {
         }
     }
 
-    /// The effect on the primary, given the effect of each single fault.
+    /// Returns the larger of the effects that `effect` gives for the two faults.
     pub(crate) fn expected_by(self, effect: impl Fn(Fault) -> Expected) -> Expected {
         let first = effect(self.first);
         self.then.map_or(first, |then| effect(then).max(first))
@@ -172,22 +172,22 @@ impl FaultSequence {
 }
 
 impl Fault {
-    /// All faults; those that must change nothing come last.
+    /// Returns all faults. Those that must not cause a failover come last, which [`Self::expected`] relies
+    /// on.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied()
     }
 
-    /// As on the command line and in tables.
+    /// The name on the command line and in tables.
     pub(crate) fn name(self) -> &'static str {
-        self.words().0
+        self.name_and_description().0
     }
 
-    /// A human-readable description.
     pub(crate) fn about(self) -> &'static str {
-        self.words().1
+        self.name_and_description().1
     }
 
-    fn words(self) -> (&'static str, &'static str) {
+    fn name_and_description(self) -> (&'static str, &'static str) {
         match self {
             Self::Switchover => ("switchover", "planned switchover"),
             Self::Postmaster => ("postmaster", "`kill -9` of the postmaster"),
@@ -257,17 +257,17 @@ impl Fault {
         }
     }
 
-    /// How it must affect the primary.
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // Standbys restart first. The primary restarts later, or not at all when a second fault removes it before.
+            // Standbys restart first. The primary restarts later, or not at all if a second fault removes it
+            // earlier.
             Self::RollingRestart => Expected::Pause,
             _ if self < Self::AgentKilled => Expected::NewEpoch,
             _ => Expected::Nothing,
         }
     }
 
-    /// Whether it concerns objects that only Matriarch has, or the work of its operator.
+    /// Whether the fault involves objects that only Matriarch has, or the work of its operator.
     pub(crate) fn concerns_objects(self) -> bool {
         matches!(
             self,
@@ -282,30 +282,31 @@ impl Fault {
         )
     }
 
-    /// Whether it needs an image whose clock can be changed.
+    /// Whether the fault needs an image whose clock can be changed.
     pub(crate) fn steps_a_clock(self) -> bool {
         matches!(self, Self::ClockForward | Self::ClockBack)
     }
 
-    /// Whether the primary goes on running, but cannot send to others or receive from them.
+    /// Whether the primary keeps running, but cannot send to the other members or receive from them.
     pub(crate) fn cuts_off(self) -> bool {
         matches!(self, Self::NodeNetwork | Self::NodeDeaf | Self::NodeMute | Self::CutFromPeers)
     }
 
-    /// Whether nobody can be elected while it lasts: the record can be neither read nor written.
-    pub(crate) fn keeps_elections_away(self) -> bool {
+    /// Whether the record can be neither read nor written during the fault, so that no election is possible.
+    pub(crate) fn prevents_elections(self) -> bool {
         matches!(
             self,
             Self::ApiDown | Self::ApiKilled | Self::EtcdFrozen | Self::EtcdKilled | Self::RecordEdited
         )
     }
 
-    /// Whether clients on the node of the primary lose their connection or end.
-    pub(crate) fn takes_its_node(self) -> bool {
+    /// Whether clients on the primary's node are also cut off or stopped.
+    pub(crate) fn affects_whole_node(self) -> bool {
         self.cuts_off() || matches!(self, Self::NodePower | Self::NodeFrozen)
     }
 
-    /// Whether the operator must be down. It would revert a switchover that is requested directly from the members.
+    /// Whether the operator must be down during the fault. A switchover needs that because it edits the
+    /// members' settings, which the operator would revert.
     pub(crate) fn without_operator(self) -> bool {
         matches!(self, Self::Switchover | Self::DeleteOperatorDown)
     }
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blow_is_named_as_it_is_read() {
+    fn the_name_of_a_fault_sequence_parses_back() {
         for then in [None, Some(Fault::ApiDown), Some(Fault::NodePower)] {
             let sequence = FaultSequence { first: Fault::OperatorDown, then };
             assert_eq!(FaultSequence::named(&sequence.name()), Some(sequence));
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_change_nothing_comes_last() {
+    fn faults_without_a_failover_come_last() {
         assert_eq!(Fault::VolumeLost.expected(), Expected::NewEpoch);
         assert_eq!(Fault::AgentKilled.expected(), Expected::Nothing);
     }

@@ -1,25 +1,22 @@
-//! Drops or slows down packets of a node: in one direction, or to and from certain addresses. The rules apply to the
-//! node itself and to its pods.
+//! Drops or slows down packets of a node: in one direction, or to and from certain addresses. The rules apply
+//! to the node itself and to its pods.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Name of the nftables table with the rules.
 const TABLE: &str = "matriarch_fault";
 
-/// Which packets are lost.
+/// The direction in which packets are dropped, as seen from the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {
-    /// Those that arrive.
     In,
-    /// Those that leave.
     Out,
 }
 
 /// Drops all packets in this direction, also those of established connections.
-pub(super) async fn drop_packets(world: &World, node: &str, lost: Direction) -> Result<()> {
+pub(super) async fn drop_packets(world: &E2eWorld, node: &str, lost: Direction) -> Result<()> {
     // These hooks see the packets of the node itself and of its pods.
     let (hook, side) = match lost {
         Direction::In => ("prerouting", "iifname"),
@@ -32,7 +29,7 @@ pub(super) async fn drop_packets(world: &World, node: &str, lost: Direction) -> 
     world.rig(&["shell", node, "nft", &rules]).await.map(drop)
 }
 
-/// Which hosts a node, with its pods, cannot reach, nor they the node.
+/// The hosts from which a node and its pods are cut off, in both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unreachable {
     ApiServer,
@@ -41,7 +38,7 @@ pub(super) enum Unreachable {
 }
 
 /// Drops all packets between a node and these hosts.
-pub(super) async fn cut_from(world: &World, node: &str, unreachable: Unreachable) -> Result<()> {
+pub(super) async fn cut_from(world: &E2eWorld, node: &str, unreachable: Unreachable) -> Result<()> {
     let api = api_servers(world).await?;
     ensure!(!api.is_empty(), "the API server has no address");
     let (api, not) = (api.join(", "), if unreachable == Unreachable::ApiServer { "" } else { "!= " });
@@ -55,30 +52,27 @@ pub(super) async fn cut_from(world: &World, node: &str, unreachable: Unreachable
     world.rig(&["shell", node, "nft", &rules]).await.map(drop)
 }
 
-/// Addresses of the API server.
-async fn api_servers(world: &World) -> Result<Vec<String>> {
+async fn api_servers(world: &E2eWorld) -> Result<Vec<String>> {
     let slice =
         world.api::<EndpointSlice>("default").get("kubernetes").await.context("look for the API server")?;
     Ok(slice.endpoints.into_iter().flatten().flat_map(|endpoint| endpoint.addresses).collect())
 }
 
-/// Limits the rate at which a node sends: enough for the clients of the tests, but packets queue when more comes at
-/// once.
-pub(super) async fn slow_down(world: &World, node: &str) -> Result<()> {
-    let line = ["rate", "8mbit", "burst", "64kb", "latency", "400ms"];
-    let mut arguments = vec!["shell", node, "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf"];
-    arguments.extend(line);
-    world.rig(&arguments).await.map(drop)
+/// Limits the rate at which a node sends. The rate is enough for the test clients, but bursts are queued.
+pub(super) async fn slow_down(world: &E2eWorld, node: &str) -> Result<()> {
+    let command = ["shell", node, "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf"];
+    let limits = ["rate", "8mbit", "burst", "64kb", "latency", "400ms"];
+    world.rig(&[&command[..], &limits].concat()).await.map(drop)
 }
 
-/// Removes the limit. A node that has started again since has none.
-pub(super) async fn restore_speed(world: &World, node: &str) -> Result<()> {
+/// Removes the rate limit. Also succeeds if a reboot of the node has removed it already.
+pub(super) async fn restore_speed(world: &E2eWorld, node: &str) -> Result<()> {
     let script = "tc qdisc delete dev eth0 root 2>/dev/null; ! tc qdisc show dev eth0 | grep tbf";
-    world.rig(&["shell", node, "sh", "-c", script]).await.map(drop)
+    world.shell(node, script).await.map(drop)
 }
 
-/// Removes the rules. A node that has started again since has none.
-pub(super) async fn remove_filter(world: &World, node: &str) -> Result<()> {
+/// Removes the packet filter. Also succeeds if a reboot of the node has removed it already.
+pub(super) async fn remove_filter(world: &E2eWorld, node: &str) -> Result<()> {
     // Deleting a table that does not exist is an error, so it is added first.
     let rules = format!("add table inet {TABLE}; delete table inet {TABLE}");
     world.rig(&["shell", node, "nft", &rules]).await.map(drop)

@@ -1,4 +1,4 @@
-//! Edits objects as a user would by mistake: a label, a slice, the record.
+//! Edits objects as a user might by mistake: a label, an EndpointSlice, a Service or the record.
 
 use anyhow::{Context, Result, ensure};
 use api::names::labels;
@@ -7,51 +7,48 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, DeleteParams};
 use serde_json::json;
 
 use super::Victim;
-use crate::world::World;
+use crate::world::{E2eWorld, merge_patch};
 
-/// An address from the range for documentation, which no host has.
-const NOWHERE: &str = "192.0.2.1";
+/// An address from the range reserved for documentation, which no host has.
+const UNUSED_ADDRESS: &str = "192.0.2.1";
 
 /// Removes the label `role` from the pod of the victim, or changes it.
-pub(super) async fn set_label(world: &World, victim: &Victim, role: Option<&str>) -> Result<()> {
+pub(super) async fn set_label(world: &E2eWorld, victim: &Victim, role: Option<&str>) -> Result<()> {
     let change = json!({"metadata": {"labels": {labels::ROLE: role}}});
     let pods: Api<Pod> = world.api(&victim.namespace);
-    let changed = pods.patch(&victim.pod, &PatchParams::default(), &Patch::Merge(&change)).await;
-    changed.map(drop).context("change the label")
+    merge_patch(&pods, &victim.pod, &change).await.map(drop).context("change the label")
 }
 
-/// Sends writers to an address that no host has.
-pub(super) async fn edit_slice(world: &World, victim: &Victim) -> Result<()> {
+/// Points the write Service to an address that no host has.
+pub(super) async fn edit_slice(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let slice = &victim.objects()?.slice;
-    let change = json!({"endpoints": [{"addresses": [NOWHERE], "conditions": {"ready": true}}]});
+    let change = json!({"endpoints": [{"addresses": [UNUSED_ADDRESS], "conditions": {"ready": true}}]});
     let slices: Api<EndpointSlice> = world.api(&victim.namespace);
-    let changed = slices.patch(slice, &PatchParams::default(), &Patch::Merge(&change)).await;
-    changed.map(drop).with_context(|| format!("edit {slice}"))
+    merge_patch(&slices, slice, &change).await.map(drop).with_context(|| format!("edit {slice}"))
 }
 
-/// Deletes the slice that sends writers to the victim.
-pub(super) async fn delete_slice(world: &World, victim: &Victim) -> Result<()> {
+/// Deletes the EndpointSlice of the write Service.
+pub(super) async fn delete_slice(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let slice = &victim.objects()?.slice;
     let slices: Api<EndpointSlice> = world.api(&victim.namespace);
     slices.delete(slice, &DeleteParams::default()).await.map(drop).with_context(|| format!("delete {slice}"))
 }
 
-/// Adds a selector to the Service for writers, as a user might who believes that it is missing (K1).
-pub(super) async fn add_selector(world: &World, victim: &Victim) -> Result<()> {
+/// Adds a selector to the write Service, like a user who thinks that it was forgotten (K1).
+pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let objects = victim.objects()?;
     let change = json!({"spec": {"selector": {labels::CLUSTER: objects.cluster}}});
     let services: Api<Service> = world.api(&victim.namespace);
     let name = &objects.write_service;
-    let changed = services.patch(name, &PatchParams::default(), &Patch::Merge(&change)).await;
-    changed.map(drop).with_context(|| format!("edit {name}"))
+    merge_patch(&services, name, &change).await.map(drop).with_context(|| format!("edit {name}"))
 }
 
 /// Deletes the Lease with the record. The operator restores it, so there is nothing to end.
-pub(super) async fn delete_record(world: &World, namespace: &str, lease: &str) -> Result<()> {
+pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     match leases.delete(lease, &DeleteParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
@@ -59,8 +56,8 @@ pub(super) async fn delete_record(world: &World, namespace: &str, lease: &str) -
     }
 }
 
-/// Changes a number in the record directly, without the marks that identify a write by a member.
-pub(super) async fn edit_record(world: &World, namespace: &str, lease: &str) -> Result<()> {
+/// Changes a number in the record directly, without the marks by which members recognize their own writes.
+pub(super) async fn edit_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     let found = leases.get(lease).await.context("look for the record")?;
     let text = found.annotations().get(labels::RECORD).context("the Lease holds no record")?;
@@ -68,6 +65,5 @@ pub(super) async fn edit_record(world: &World, namespace: &str, lease: &str) -> 
     let edited = serde_json::to_string(&Record { history_count: record.history_count + 1, ..record })?;
     ensure!(edited != *text, "the record is as it was");
     let change = json!({"metadata": {"annotations": {labels::RECORD: edited}}});
-    let changed = leases.patch(lease, &PatchParams::default(), &Patch::Merge(&change)).await;
-    changed.map(drop).context("edit the record")
+    merge_patch(&leases, lease, &change).await.map(drop).context("edit the record")
 }

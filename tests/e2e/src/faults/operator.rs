@@ -6,19 +6,18 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use crate::cluster::HEAL;
+use crate::cluster::HEAL_TIMEOUT;
 use crate::scenarios::control::wait_for_rollout;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// The wanted number of replicas.
-pub(super) async fn replicas(world: &World, namespace: &str, name: &str) -> Result<i32> {
+pub(super) async fn replicas(world: &E2eWorld, namespace: &str, name: &str) -> Result<i32> {
     let deployment = world.api::<Deployment>(namespace).get(name).await.context("look at the operator")?;
     Ok(deployment.spec.replicas.unwrap_or(1))
 }
 
 /// Scales the Deployment and waits for the result.
-pub(super) async fn scale(world: &World, namespace: &str, name: &str, replicas: i32) -> Result<()> {
+pub(super) async fn scale(world: &E2eWorld, namespace: &str, name: &str, replicas: i32) -> Result<()> {
     let api: Api<Deployment> = world.api(namespace);
     let change = json!({"spec": {"replicas": replicas}});
     let changed = api.patch(name, &PatchParams::default(), &Patch::Merge(&change)).await;
@@ -27,21 +26,20 @@ pub(super) async fn scale(world: &World, namespace: &str, name: &str, replicas: 
     if replicas > 0 {
         return Ok(());
     }
-    // The Deployment does not count pods that are being deleted, but they still work.
+    // The Deployment's status does not count terminating pods, but they may still reconcile.
     let labels = changed.spec.selector.match_labels.unwrap_or_default();
     let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let (pods, of_it) = (world.api::<Pod>(namespace), ListParams::default().labels(&labels.join(",")));
-    wait::until("the operator's pods are gone", HEAL, async || {
+    wait::until("the operator's pods are gone", HEAL_TIMEOUT, async || {
         let left = pods.list(&of_it).await?.items;
         wait::when(left.is_empty(), || format!("{} pods", left.len()))
     })
     .await
-    .map(drop)
 }
 
 /// Kills every process of this program on every node.
-pub(super) async fn kill(world: &World, program: &str) -> Result<()> {
-    // The kernel keeps 15 characters of a name; the command line keeps all of it.
+pub(super) async fn kill(world: &E2eWorld, program: &str) -> Result<()> {
+    // Match on the command line, because the kernel truncates process names to 15 characters.
     let script = format!(
         "for file in /proc/[0-9]*/cmdline; do \
          case \"$(tr '\\0' ' ' < $file 2>/dev/null)\" in {program}' '*|*/{program}' '*) \
@@ -49,7 +47,7 @@ pub(super) async fn kill(world: &World, program: &str) -> Result<()> {
     );
     let mut killed = 0;
     for node in world.nodes().await? {
-        killed += world.rig(&["shell", &node, "sh", "-c", &script]).await?.lines().count();
+        killed += world.shell(&node, &script).await?.lines().count();
     }
     ensure!(killed > 0, "no process of {program} on any node");
     Ok(())

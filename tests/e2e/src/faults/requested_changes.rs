@@ -1,37 +1,38 @@
-//! Changes that a user requests. They are not faults, but they let a second fault hit while the operator is working.
+//! Changes that a user requests. They are not faults, but they let a second fault hit while the operator is
+//! working.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
 use api::conditions::{reasons, types};
 use api::names::labels;
 use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::Victim;
-use crate::cluster::{HEAL, clusters};
+use crate::cluster::{HEAL_TIMEOUT, clusters};
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, merge_patch, now};
 
 /// A requested change, and how to revert it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestedChange {
     namespace: String,
     cluster: String,
-    /// The number of members before the change, when it changed.
+    /// The original number of members, if the request changed it.
     instances: Option<i32>,
 }
 
 /// Requests one more member, which is cloned from the primary.
-pub(super) async fn add_member(world: &World, victim: &Victim) -> Result<RequestedChange> {
+pub(super) async fn add_member(world: &E2eWorld, victim: &Victim) -> Result<RequestedChange> {
     let found = find(world, victim).await?;
     let instances = found.spec.instances;
     change(world, victim, &json!({"spec": {"instances": instances + 1}})).await?;
     requested_change(victim, Some(instances))
 }
 
-/// Changes a parameter that needs a restart of every PostgreSQL: when it grows, the standbys restart first (P19).
-pub(super) async fn restart_all(world: &World, victim: &Victim) -> Result<RequestedChange> {
+/// Toggles a parameter that needs a restart of every PostgreSQL. When it grows, the standbys restart first
+/// (P19).
+pub(super) async fn restart_all(world: &E2eWorld, victim: &Victim) -> Result<RequestedChange> {
     const PARAMETER: &str = "max_connections";
     let found = find(world, victim).await?;
     let present = serde_json::to_value(found.spec.postgres.parameters.get(PARAMETER))?;
@@ -40,33 +41,31 @@ pub(super) async fn restart_all(world: &World, victim: &Victim) -> Result<Reques
     requested_change(victim, None)
 }
 
-/// Requests a new certificate authority. Everybody must trust it before it signs anything (K10).
-pub(super) async fn replace_authority(world: &World, victim: &Victim) -> Result<()> {
+/// Requests a new certificate authority. All members must trust it before it signs any certificate (K10).
+pub(super) async fn replace_authority(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let value = now().to_string();
     change(world, victim, &json!({"metadata": {"annotations": {labels::ROTATE_CA: value}}})).await
 }
 
 /// Reverts the change if possible, and waits until the operator has finished.
-pub(super) async fn revert(world: &World, asked: &RequestedChange) -> Result<()> {
+pub(super) async fn revert(world: &E2eWorld, asked: &RequestedChange) -> Result<()> {
     if let Some(instances) = asked.instances {
         let change = json!({"spec": {"instances": instances}});
-        let changed = clusters(world, &asked.namespace)
-            .patch(&asked.cluster, &PatchParams::default(), &Patch::Merge(&change))
-            .await;
+        let changed = merge_patch(&clusters(world, &asked.namespace), &asked.cluster, &change).await;
         changed.with_context(|| format!("go back to {instances} members"))?;
     }
     let resources: Api<PostgresCluster> = world.api(&asked.namespace);
-    wait::until("the operator has nothing left to do", HEAL, async || {
+    wait::until("the operator has nothing left to do", HEAL_TIMEOUT, async || {
         let found = resources.get(&asked.cluster).await?;
         let status = found.status.unwrap_or_default();
-        let told = status.conditions.iter().find(|condition| condition.type_ == types::PROGRESSING);
-        let settled = told.is_some_and(|told| {
-            told.reason == reasons::SETTLED && told.observed_generation == found.metadata.generation
+        let progressing = status.conditions.iter().find(|condition| condition.type_ == types::PROGRESSING);
+        let settled = progressing.is_some_and(|progressing| {
+            progressing.reason == reasons::SETTLED
+                && progressing.observed_generation == found.metadata.generation
         });
-        wait::when(settled, || format!("{told:?}"))
+        wait::when(settled, || format!("{progressing:?}"))
     })
     .await
-    .map(drop)
 }
 
 fn requested_change(victim: &Victim, instances: Option<i32>) -> Result<RequestedChange> {
@@ -74,14 +73,13 @@ fn requested_change(victim: &Victim, instances: Option<i32>) -> Result<Requested
     Ok(RequestedChange { namespace: victim.namespace.clone(), cluster, instances })
 }
 
-async fn find(world: &World, victim: &Victim) -> Result<PostgresCluster> {
+async fn find(world: &E2eWorld, victim: &Victim) -> Result<PostgresCluster> {
     let name = &victim.objects()?.cluster;
     world.api::<PostgresCluster>(&victim.namespace).get(name).await.with_context(|| format!("read {name}"))
 }
 
-async fn change(world: &World, victim: &Victim, change: &Value) -> Result<()> {
+async fn change(world: &E2eWorld, victim: &Victim, change: &Value) -> Result<()> {
     let name = &victim.objects()?.cluster;
-    let resources = clusters(world, &victim.namespace);
-    let changed = resources.patch(name, &PatchParams::default(), &Patch::Merge(change)).await;
+    let changed = merge_patch(&clusters(world, &victim.namespace), name, change).await;
     changed.map(drop).with_context(|| format!("change {name} by {change}"))
 }

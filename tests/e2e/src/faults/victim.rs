@@ -1,4 +1,5 @@
-//! Describes the member that a fault concerns, for every system: the primary, unless the fault is one of a standby.
+//! Describes the member that a fault hits, in Matriarch or Patroni. That is the primary, except in faults of
+//! a standby.
 
 use anyhow::{Context, Result};
 use api::names::{self, paths};
@@ -8,57 +9,50 @@ use kube::api::ListParams;
 
 use crate::cluster::Cluster;
 use crate::scenarios::control::find_operator;
-use crate::snapshot::Member;
-use crate::world::World;
+use crate::snapshot::MemberPod;
+use crate::world::E2eWorld;
 
-/// What faults need to know about a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Victim {
     pub(crate) namespace: String,
     pub(crate) pod: String,
     pub(crate) node: String,
-    /// The container with PostgreSQL.
-    pub(crate) container: String,
-    /// That container's identifier with the runtime.
+    /// The container runtime's ID of the PostgreSQL container.
     pub(crate) container_id: String,
-    /// PGDATA in that container.
+    /// PGDATA in the PostgreSQL container.
     pub(crate) pgdata: String,
-    /// The process that decides about roles: a shell pattern for its command line, with blanks between arguments.
+    /// A shell pattern for the command line of the process that decides about roles. Spaces separate the
+    /// arguments.
     pub(crate) agent: String,
-    /// PID 1 of the container, in the same way.
+    /// A shell pattern for the command line of the container's PID 1.
     pub(crate) supervisor: String,
     /// The operator, if the system has one.
-    pub(crate) operator: Option<Operator>,
-    /// The objects of a Matriarch cluster; none for other systems.
-    pub(crate) objects: Option<Objects>,
+    pub(crate) operator: Option<OperatorDeployment>,
+    /// The objects of a Matriarch cluster, or `None` for Patroni.
+    pub(crate) objects: Option<ObjectNames>,
 }
 
 /// Names of the objects that the operator and the members write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Objects {
-    /// The PostgresCluster.
+pub(crate) struct ObjectNames {
     pub(crate) cluster: String,
-    /// The Lease that holds its record.
     pub(crate) lease: String,
-    /// The Service that leads to the primary.
     pub(crate) write_service: String,
-    /// The EndpointSlice of that Service.
+    /// The EndpointSlice of the write Service.
     pub(crate) slice: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Operator {
-    /// Namespace of its Deployment.
+pub(crate) struct OperatorDeployment {
     pub(crate) namespace: String,
-    /// Its Deployment.
     pub(crate) name: String,
-    /// File name of its program.
+    /// The file name of the operator's executable.
     pub(crate) program: String,
 }
 
-impl Operator {
-    /// The operator of Matriarch, wherever its chart is installed.
-    pub(crate) async fn find(world: &World) -> Result<Self> {
+impl OperatorDeployment {
+    /// Finds Matriarch's operator in whichever namespace its chart is installed.
+    pub(crate) async fn find(world: &E2eWorld) -> Result<Self> {
         let operator = find_operator(world).await?;
         let container = operator.spec.template.spec.as_ref().and_then(|pod| pod.containers.first());
         let program = container.and_then(|container| container.command.as_ref()?.first()).map(String::as_str);
@@ -72,22 +66,19 @@ impl Operator {
 }
 
 impl Victim {
-    /// A member of a Matriarch cluster, without its operator.
-    pub(crate) fn of(cluster: &Cluster, member: &Member) -> Result<Self> {
+    /// Describes a member of a Matriarch cluster. The caller fills in `operator` if the fault needs it.
+    pub(crate) fn of(cluster: &Cluster, member: &MemberPod) -> Result<Self> {
+        let name = &member.name;
         Ok(Self {
             namespace: cluster.namespace.clone(),
-            pod: member.name.clone(),
-            node: member.node.clone().with_context(|| format!("{} has no node", member.name))?,
-            container: names::CONTAINER.to_owned(),
-            container_id: member
-                .container
-                .clone()
-                .with_context(|| format!("{} has no container", member.name))?,
+            pod: name.clone(),
+            node: member.node.clone().with_context(|| format!("{name} has no node"))?,
+            container_id: member.container.clone().with_context(|| format!("{name} has no container"))?,
             pgdata: paths::PGDATA.to_owned(),
             agent: "*matriarch-agent' 'run*".to_owned(),
             supervisor: "*matriarch-agent' 'supervise*".to_owned(),
             operator: None,
-            objects: Some(Objects {
+            objects: Some(ObjectNames {
                 cluster: cluster.name.clone(),
                 lease: names::lease(&cluster.name),
                 write_service: cluster.write_service.clone(),
@@ -95,32 +86,20 @@ impl Victim {
             }),
         })
     }
-}
 
-impl Victim {
-    /// Another member: a standby, as long as this one is the primary.
-    pub(crate) async fn standby(&self, world: &World) -> Result<Self> {
-        let other = self.members(world).await?.into_iter().find_map(|pod| {
-            let name = pod.name_any();
-            let statuses = pod.status?.container_statuses.unwrap_or_default();
-            let container = statuses.into_iter().find(|status| status.name == self.container)?;
-            (name != self.pod).then_some((name, pod.spec?.node_name?, container.container_id?))
+    /// Returns another member, which is a standby as long as this member is the primary.
+    pub(crate) async fn standby(&self, world: &E2eWorld) -> Result<Self> {
+        let pods = world.api::<Pod>(&self.namespace).list(&ListParams::default()).await;
+        // Only the pods of members have a PostgreSQL container, so clients are skipped here.
+        let other = pods.context("list the members")?.iter().map(MemberPod::from).find_map(|member| {
+            (member.name != self.pod).then_some((member.name, member.node?, member.container?))
         });
         let (pod, node, container_id) = other.context("there is no other member")?;
         Ok(Self { pod, node, container_id, ..self.clone() })
     }
 
-    /// The objects of a Matriarch cluster; an error for other systems.
-    pub(super) fn objects(&self) -> Result<&Objects> {
-        self.objects.as_ref().context("it has no PostgresCluster")
-    }
-
-    async fn members(&self, world: &World) -> Result<Vec<Pod>> {
-        let pods = world.api::<Pod>(&self.namespace).list(&ListParams::default()).await;
-        let pods = pods.context("list the members")?.items;
-        let has = |pod: &Pod| {
-            pod.spec.as_ref().is_some_and(|spec| spec.containers.iter().any(|it| it.name == self.container))
-        };
-        Ok(pods.into_iter().filter(has).collect())
+    /// Fails unless the victim belongs to a Matriarch cluster.
+    pub(super) fn objects(&self) -> Result<&ObjectNames> {
+        self.objects.as_ref().context("the system has no PostgresCluster")
     }
 }

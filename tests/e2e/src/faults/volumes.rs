@@ -7,20 +7,19 @@ use api::names;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
 
-use super::{Victim, cordon, freeze, kill_container, processes, unschedulable};
-use crate::cluster::{Cluster, HEAL};
-use crate::snapshot::Member;
-use crate::wait;
-use crate::world::World;
+use super::{Victim, cordon, freeze, kill_container, processes, set_unschedulable};
+use crate::cluster::{Cluster, HEAL_TIMEOUT};
+use crate::snapshot::{ClusterSnapshot, MemberPod};
+use crate::world::E2eWorld;
 
-/// Deletes everything on the volume and kills the container. The container is frozen meanwhile, so that no process
-/// writes to the empty volume. The next container finds an empty disk.
-pub(super) async fn erase(world: &World, victim: &Victim) -> Result<()> {
+/// Deletes everything on the volume and kills the container. The container is frozen meanwhile, so that no
+/// process writes to the empty volume. The next container finds an empty disk.
+pub(super) async fn erase(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let directory = directory(world, victim).await?;
     freeze(world, victim).await?;
     let emptied = world.rig(&["shell", &victim.node, "find", &directory, "-mindepth", "1", "-delete"]).await;
     emptied.with_context(|| format!("empty the volume of {}", victim.pod))?;
-    // Frozen processes die only when they thaw.
+    // Frozen processes die only when they are thawed, so thaw the container after the kill.
     kill_container(world, &victim.node, &victim.container_id, 3).await?;
     processes::freeze(world, &victim.node, &victim.container_id, false).await
 }
@@ -33,58 +32,53 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Moves a standby to a disk with this much free space. Deletes its pod, so that the next one uses the disk.
+    /// Moves a standby to a disk with this much free space. Deletes its pod, so that the next one uses the
+    /// disk.
     pub(crate) async fn replace(
-        world: &World,
+        world: &E2eWorld,
         cluster: &Cluster,
-        member: &Member,
+        member: &MemberPod,
         free_mib: u32,
     ) -> Result<Self> {
         let victim = Victim::of(cluster, member)?;
         let disk = Self { directory: directory(world, &victim).await?, node: victim.node.clone() };
         cordon(world, &disk.node).await?;
         cluster.delete_pod(world, &member.name, None).await?;
-        wait::until("its pod is gone", HEAL, async || {
-            let next = cluster.look(world).await?.member(&member.name).cloned();
-            wait::when(next.as_ref().is_none_or(|next| next.uid != member.uid), || format!("{next:?}"))
-        })
-        .await?;
-        // The file system is in memory, and the old directory stays below it.
+        let is_gone =
+            |seen: &ClusterSnapshot| seen.member(&member.name).is_none_or(|next| next.uid != member.uid);
+        cluster.wait_until(world, "the standby's pod is gone", HEAL_TIMEOUT, is_gone).await?;
+        // Mount a tmpfs with a copy of the data over the volume's directory.
         let script = format!(
             "set -e; used=$(du -sm {0} | cut -f1); mkdir {0}.small; \
              mount -t tmpfs -o size=$((used + {free_mib}))m tmpfs {0}.small; cp -a {0}/. {0}.small/; \
              chown --reference={0} {0}.small; chmod --reference={0} {0}.small; mount --bind {0}.small {0}",
             disk.directory
         );
-        disk.shell(world, &script).await.context("put a small disk there")?;
-        unschedulable(world, &disk.node, false).await?;
+        world.shell(&disk.node, &script).await.context("put a small disk there")?;
+        set_unschedulable(world, &disk.node, false).await?;
         Ok(disk)
     }
 
-    pub(crate) async fn fill(&self, world: &World) -> Result<()> {
+    pub(crate) async fn fill(&self, world: &E2eWorld) -> Result<()> {
         let script = format!("dd if=/dev/zero of={0}/filler bs=64k 2>/dev/null; df -m {0}", self.directory);
-        self.shell(world, &script).await.context("fill the disk").map(|seen| world.say(seen.trim()))
+        world.shell(&self.node, &script).await.context("fill the disk").map(|seen| world.say(seen.trim()))
     }
 
-    /// Frees the space again.
-    pub(crate) async fn free(&self, world: &World) -> Result<()> {
-        self.shell(world, &format!("rm -f {}/filler", self.directory)).await.map(drop)
+    /// Removes the file that `fill` wrote.
+    pub(crate) async fn free(&self, world: &E2eWorld) -> Result<()> {
+        world.shell(&self.node, &format!("rm -f {}/filler", self.directory)).await.map(drop)
     }
 
-    /// Removes the disk with its content. The directory below it is out of date, so no member may use the volume
-    /// afterwards.
-    pub(crate) async fn remove(self, world: &World) -> Result<()> {
+    /// Removes the disk with its content. That uncovers the outdated original directory, so no member may use
+    /// the volume afterwards.
+    pub(crate) async fn remove(self, world: &E2eWorld) -> Result<()> {
         let script = format!("umount -l {0} {0}.small; rm -rf {0}.small", self.directory);
-        self.shell(world, &script).await.map(drop)
-    }
-
-    async fn shell(&self, world: &World, script: &str) -> Result<String> {
-        world.rig(&["shell", &self.node, "sh", "-c", script]).await
+        world.shell(&self.node, &script).await.map(drop)
     }
 }
 
-/// The directory of the volume on its node.
-async fn directory(world: &World, victim: &Victim) -> Result<String> {
+/// Returns the directory of the victim's volume on its node.
+async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
     let claim = names::data_claim(&victim.pod);
     let claims: Api<PersistentVolumeClaim> = world.api(&victim.namespace);
     let found = claims.get(&claim).await.with_context(|| format!("look for {claim}"))?;

@@ -1,4 +1,5 @@
-//! Clients reach the cluster at every address and by every name that they may use, and verify its certificate.
+//! Clients reach the cluster at every address and by every name that they may use, and verify its
+//! certificate.
 
 use anyhow::{Context, Result};
 use api::conditions::types;
@@ -7,25 +8,26 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::{Fault, exec};
 use crate::scenarios::failover::{run_fault_on, wait_for_next_epoch};
 use crate::steps::{connect_verified, expect_condition, set_secret, sql};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Turned red by: a listener or a slice for one IP family only, a certificate without the cluster domain.
-pub(crate) async fn reach_services(world: &World) -> Result<()> {
+/// This scenario fails if a listener or an EndpointSlice covers only one IP family, or the certificate lacks
+/// the cluster domain.
+pub(crate) async fn reach_services(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    cluster.whole(world, 3, FORM).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     cluster.patch(world, &json!({"spec": {"services": {"ipFamilyPolicy": "PreferDualStack"}}})).await?;
     expect_condition(world, &cluster, types::SPEC_VALID, "True", "").await?;
     reach_each_address(world, &cluster).await?;
     run_fault_on(world, &cluster, Fault::Delete, 3).await?;
     reach_each_address(world, &cluster).await?;
 
-    // This is what `kubectl port-forward` does, followed by PostgreSQL's SSLRequest.
-    let leader = cluster.look(world).await?.leader_pod()?.name.clone();
+    // Forward the port as `kubectl port-forward` does, and send PostgreSQL's SSLRequest.
+    let leader = cluster.snapshot(world).await?.leader_pod()?.name.clone();
     let mut forwarded = world.api::<Pod>(&cluster.namespace).portforward(&leader, &[5432]).await?;
     let mut stream = forwarded.take_stream(5432).context("no stream")?;
     stream.write_all(&[0, 0, 0, 8, 4, 210, 22, 47]).await?;
@@ -33,7 +35,7 @@ pub(crate) async fn reach_services(world: &World) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"services": {"ipFamilyPolicy": "SingleStack"}}})).await
 }
 
-async fn reach_each_address(world: &World, cluster: &Cluster) -> Result<()> {
+async fn reach_each_address(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let own_name = exec(world, &cluster.namespace, "pg-0", &["hostname", "--fqdn"]).await?;
     let domain = own_name.trim().strip_prefix("pg-0.pg-pods.").context("the pod has no domain")?;
     for (name, is_standby) in [(&cluster.write_service, false), (&cluster.read_service, true)] {
@@ -47,22 +49,22 @@ async fn reach_each_address(world: &World, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn wait_for_role(world: &World, cluster: &Cluster, options: &str, is_standby: bool) -> Result<()> {
+async fn wait_for_role(world: &E2eWorld, cluster: &Cluster, options: &str, is_standby: bool) -> Result<()> {
     let connect = async || {
-        wait::when(connect_verified(world, cluster, options).await? == is_standby, || {
-            "the other role".to_owned()
-        })
+        let has_role = connect_verified(world, cluster, options).await? == is_standby;
+        wait::when(has_role, || "the other role".to_owned())
     };
-    wait::until(options, HEAL, connect).await.map(drop)
+    wait::until(options, HEAL_TIMEOUT, connect).await
 }
 
-/// A certificate as from a public authority: it names no member, and its root is in another Secret.
-pub(crate) async fn use_foreign_certificate(world: &World) -> Result<()> {
+/// Uses a certificate like one from a public authority: it names no member, and its root is in another
+/// Secret.
+pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("tls").await?;
     let tls = json!({"secret": {"name": "mine"}, "caSecret": {"name": "root"}});
     let change = json!({"spec": {"instances": 2, "tls": tls}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    cluster.whole(world, 2, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     expect_condition(world, &cluster, types::CERTIFICATES_VALID, "False", "there is no Secret").await?;
     let service = world.api::<Service>(&namespace).get(&cluster.write_service).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).context("the Service has no address")?;
@@ -76,10 +78,10 @@ pub(crate) async fn use_foreign_certificate(world: &World) -> Result<()> {
         set_secret(world, &namespace, "mine", &pair).await?;
         cluster.patch(world, &json!({"spec": {"instances": 3}})).await?;
         wait_for_role(world, &cluster, &format!("host={host} hostaddr={address}"), false).await?;
-        let before = cluster.whole(world, 3, HEAL).await?;
+        let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
         Fault::Postmaster.inject(world, &cluster, before.leader_pod()?).await?;
         wait_for_next_epoch(world, &cluster, &before).await?;
-        cluster.whole(world, 3, HEAL).await?;
+        cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
         sql(world, &cluster, "SELECT pg_logical_emit_message(true, '', '')").await?;
     }
     cluster.patch(world, &json!({"spec": {"tls": null}})).await?;

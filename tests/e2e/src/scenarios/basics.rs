@@ -1,29 +1,26 @@
-//! The basics: a cluster forms, clients reach it, each member has its host name, and a standby returns with its data.
+//! The basics: a cluster forms, clients reach it, each member has its host name, and a standby returns with
+//! its data.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::names;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::client::{Client, ClientOptions, list};
-use crate::cluster::{FORM, HEAL, report_duration, status_page};
+use crate::client::{ClientOptions, ClientPod, list};
+use crate::cluster::{FORM_TIMEOUT, HEAL_TIMEOUT, report_duration, status_page};
 use crate::judge;
-use crate::snapshot::Snapshot;
+use crate::snapshot::ClusterSnapshot;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Fails if `pg_hba.conf` lacks a role, `pgread` lists the primary, or a pod is labelled before it has that role.
-pub(crate) async fn ready(world: &World) -> Result<()> {
+/// Fails if `pg_hba.conf` lacks a role, `pgread` lists the primary, or a pod is labelled before it has that
+/// role.
+pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let seen = cluster.whole(world, 3, FORM).await?;
-    report_duration(
-        world,
-        "from apply to three members streaming",
-        cluster.applied.elapsed(),
-        Duration::from_secs(30),
-        FORM,
-    )?;
+    let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let (took, target) = (cluster.applied.elapsed(), Duration::from_secs(30));
+    report_duration(world, "from apply to three members streaming", took, target, FORM_TIMEOUT)?;
     let primaries = seen.members.iter().filter(|member| member.role.as_deref() == Some("master")).count();
     let replicas = seen.members.iter().filter(|member| member.role.as_deref() == Some("replica")).count();
     ensure!(
@@ -37,29 +34,26 @@ pub(crate) async fn ready(world: &World) -> Result<()> {
     ensure!(nodes.len() == 3, "members share nodes: {seen}");
 
     let options = ClientOptions { read_host: Some(cluster.read_host()), ..ClientOptions::default() };
-    let client = Client::start(world, &cluster, &options).await?;
-    wait::until(
-        "both standbys answer through pgread, the primary never",
-        Duration::from_secs(30),
-        async || {
-            let logs = client.summary(world, None).await?;
-            let read = logs.iter().find(|log| log.mode == "read").context("there is no reader")?;
-            ensure!(read.from_primary == 0, "pgread led to a primary: {}", list(&logs));
-            wait::when(read.servers.len() == 2 && read.ok >= 20, || list(&logs))
-        },
-    )
+    let client = ClientPod::start(world, &cluster, &options).await?;
+    let what = "both standbys answer through pgread, the primary never";
+    wait::until(what, Duration::from_secs(30), async || {
+        let logs = client.summary(world, None).await?;
+        let read = logs.iter().find(|log| log.mode == "read").context("there is no reader")?;
+        ensure!(read.from_primary == 0, "pgread led to a primary: {}", list(&logs));
+        wait::when(read.servers.len() == 2 && read.ok >= 20, || list(&logs))
+    })
     .await?;
     judge::wait_for_one_primary(world, &cluster, &client, 3, Duration::from_secs(30)).await?;
-    let logs = client.finish(world, &cluster).await?;
+    let logs = client.finish_with_logs(world, &cluster).await?;
     let read = logs.iter().find(|log| log.mode == "read").context("there is no reader")?;
     ensure!(read.from_primary == 0 && read.error == 0, "{read}");
     Ok(())
 }
 
 /// Checks the pages that a member serves: its decisions with their reasons, and its metrics.
-async fn check_pages(world: &World, namespace: &str, pod: &str) -> Result<()> {
+async fn check_pages(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()> {
     let text = status_page(world, namespace, pod).await?.to_string();
-    ensure!(text.contains("because") && text.contains(pod), "{pod} /status tells no decision: {text}");
+    ensure!(text.contains("because") && text.contains(pod), "{pod} /status shows no decision: {text}");
     let page =
         |page: &str| format!("/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/{page}", names::ports::HTTP);
     let metrics = world.get(&page("metrics")).await?;
@@ -70,15 +64,15 @@ async fn check_pages(world: &World, namespace: &str, pod: &str) -> Result<()> {
     ensure!(starts.is_some_and(|starts| starts != "0"), "{pod} counts {starts:?} starts of PostgreSQL");
     world.get(&page("readyz")).await?;
     let refused = world.get(&page("status")).await;
-    ensure!(refused.is_err(), "{pod} /status is told to callers outside of the pod");
+    ensure!(refused.is_err(), "{pod} /status is served to callers outside of the pod");
     Ok(())
 }
 
 /// Fails if a member with an intact volume is cloned (its incarnation changes), or its claim is replaced.
-pub(crate) async fn members(world: &World) -> Result<()> {
+pub(crate) async fn members(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
-    let client = Client::start(world, &cluster, &ClientOptions::default()).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let client = ClientPod::start(world, &cluster, &ClientOptions::default()).await?;
     judge::wait_for_one_primary(world, &cluster, &client, 3, Duration::from_secs(30)).await?;
 
     let replica = before.standbys().next().context("there is no replica")?;
@@ -89,19 +83,15 @@ pub(crate) async fn members(world: &World) -> Result<()> {
     let claim_before = claims.get(&claim).await?;
     let incarnation = incarnation(&before, &replica.name).context("the replica is in no electorate")?;
     cluster.delete_pod(world, &replica.name, None).await?;
-    let name = replica.name.clone();
-    let old = replica.uid.clone();
-    let ((), took) = wait::until("the replica's pod is a new one and ready", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        let back = seen.member(&name).is_some_and(|member| member.uid != old && member.ready);
-        wait::when(back, || seen.to_string())
-    })
-    .await?;
-    world.say(format!("{name} was back after {:.1} s", took.as_secs_f64()));
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
-    ensure!(after.leader() == before.leader(), "the primary changed: {before} became {after}");
+    let (name, start) = (&replica.name, Instant::now());
+    let is_back =
+        |seen: &ClusterSnapshot| seen.member(name).is_some_and(|new| new.uid != replica.uid && new.ready);
+    cluster.wait_until(world, "the standby has a new pod that is ready", HEAL_TIMEOUT, is_back).await?;
+    world.say(format!("{name} was back after {:.1} s", start.elapsed().as_secs_f64()));
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    after.ensure_same_leader(&before)?;
     ensure!(
-        self::incarnation(&after, &name) == Some(incarnation),
+        self::incarnation(&after, name) == Some(incarnation),
         "{name} is another incarnation, so it was cloned: {after}"
     );
     let claim_after = claims.get(&claim).await?;
@@ -110,12 +100,11 @@ pub(crate) async fn members(world: &World) -> Result<()> {
             && volume(&claim_after) == volume(&claim_before),
         "{claim} is another claim or volume"
     );
-    client.finish(world, &cluster).await?;
-    Ok(())
+    client.finish(world, &cluster).await
 }
 
-/// The incarnation of a member in the newest electorate.
-fn incarnation(seen: &Snapshot, name: &str) -> Option<ha::Incarnation> {
+/// Returns the member's incarnation (its volume's random number) from the newest electorate.
+fn incarnation(seen: &ClusterSnapshot, name: &str) -> Option<ha::Incarnation> {
     let electorate = seen.record.as_ref()?.current_electorate()?;
     electorate.members.iter().find(|member| member.name.0 == name).map(|member| member.incarnation)
 }

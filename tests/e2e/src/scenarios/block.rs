@@ -4,53 +4,53 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::conditions::{reasons, types};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
-use crate::client::{Client, ClientOptions, Judgement, gaps, list};
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::client::{ClientOptions, ClientPod, Judgement, gaps, list};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults;
 use crate::judge;
 use crate::scenarios::failover::leader_change;
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
-/// After this time without an acknowledgement, in microseconds, writes count as blocked.
-const QUIET: u64 = 3_000_000;
-/// How long no write may be acknowledged: several times `failover.shrinkAfter`, after which `continue` would resume
-/// writes.
-const STALL: Duration = Duration::from_secs(20);
+/// Writes count as blocked after this time without an acknowledgement.
+const BLOCKED_AFTER_MICROS: u64 = 3_000_000;
+/// How long the scenario checks that no write is acknowledged. This is several times `failover.shrinkAfter`,
+/// after which `whenShort: continue` would resume writes.
+const STALL_DURATION: Duration = Duration::from_secs(20);
 
 /// Deletes the pods of both standbys while no node accepts pods, so that the new ones have to wait.
 ///
-/// Fails if the primary drops its last standbys under `block` or refuses readers while it waits, an acknowledged write
-/// is lost, or the condition does not report the missing quorum.
-pub(crate) async fn without_standbys(world: &World) -> Result<()> {
+/// Fails if the primary drops its last standbys under `block` or refuses readers while it waits, an
+/// acknowledged write is lost, or the condition does not report the missing quorum.
+pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("block").await?;
     let change = json!({"spec": {"durability": {"acks": 1, "whenShort": "block"}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     // Reads through pgwrite are reads on the primary.
     let options = ClientOptions { read_host: Some(cluster.write_host()), ..ClientOptions::default() };
-    let client = Client::start(world, &cluster, &options).await?;
+    let client = ClientPod::start(world, &cluster, &options).await?;
 
     faults::cordon_all(world).await?;
     for standby in before.standbys() {
         cluster.delete_pod(world, &standby.name, Some(0)).await?;
     }
-    wait::until("the standbys' successors have no node, and writes wait", HEAL, async || {
-        let seen = cluster.look(world).await?;
+    wait::until("the standbys' successors have no node, and writes wait", HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
         let waiting = before
             .standbys()
             .all(|old| seen.member(&old.name).is_some_and(|new| new.uid != old.uid && new.node.is_none()));
-        let logs = client.summary(world, Some(now().saturating_sub(QUIET))).await?;
+        let logs = client.summary(world, Some(now().saturating_sub(BLOCKED_AFTER_MICROS))).await?;
         let quiet = writers(&logs).all(|log| log.ok_begun == 0);
         wait::when(waiting && quiet, || format!("{}: {seen}", list(&logs)))
     })
     .await?;
 
     let since = now();
-    // The fault lasts this long.
-    tokio::time::sleep(STALL).await;
+    tokio::time::sleep(STALL_DURATION).await;
     let logs = client.between(world, since, now()).await?;
     ensure!(
         writers(&logs).count() == 2 && writers(&logs).all(|log| log.ok == 0 && log.error + log.unknown > 0),
@@ -62,26 +62,20 @@ pub(crate) async fn without_standbys(world: &World) -> Result<()> {
         "nobody could read on the primary: {}",
         list(&logs)
     );
-    let during = cluster.look(world).await?;
-    ensure!(during.leader() == before.leader(), "the primary changed: {before} became {during}");
+    let during = cluster.snapshot(world).await?;
+    during.ensure_same_leader(&before)?;
     let newest = during.record.as_ref().and_then(|record| record.current_electorate());
     ensure!(
         newest.is_some_and(|electorate| electorate.acks >= 1 && !electorate.members.is_empty()),
         "the primary gave up its last standby: {during}"
     );
-    wait::until("the user is told", HEAL, async || {
-        let told = cluster.look(world).await?.condition(types::QUORUM_AVAILABLE);
-        let ok = told
-            .as_ref()
-            .is_some_and(|(status, reason, _)| status == "False" && reason == reasons::NO_QUORUM);
-        wait::when(ok, || format!("{told:?}"))
-    })
-    .await?;
-    world.say(format!("nothing acknowledged for {STALL:?}, reads went on"));
+    let no_quorum = |it: &Condition| it.status == "False" && it.reason == reasons::NO_QUORUM;
+    cluster.wait_for_condition(world, types::QUORUM_AVAILABLE, no_quorum).await?;
+    world.say(format!("nothing acknowledged for {STALL_DURATION:?}, reads went on"));
 
-    faults::mend(world).await?;
+    faults::end_all(world).await?;
     client.wait_until_resumed(world, now()).await?;
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     let logs = client.between(world, since, now()).await?;
     world.say(format!("gap from the stall on: {}; {}", gaps(&logs).0, leader_change(&before, &after)));
     client.finish(world, &cluster).await?;

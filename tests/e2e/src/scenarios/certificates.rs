@@ -1,7 +1,7 @@
 //! The certificate authority is replaced while clients write (K10).
 //!
-//! Fails if the new authority signs a certificate before every member trusts it, a member needs a restart to load its
-//! certificate, or the old authority is never removed.
+//! Fails if the new authority signs a certificate before every member trusts it, a member needs a restart to
+//! load its certificate, or the old authority is never removed.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use api::names::{self, labels};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-use crate::client::gaps;
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::Fault;
 use crate::judge;
 use crate::scenarios::control::start_times;
-use crate::scenarios::failover::{self, HANG, start_bystander};
+use crate::scenarios::failover::{self, start_bystander};
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
-/// Clients have two minutes to read the new authority from their Secret, so the replacement is slow on purpose.
-const ROTATION: Duration = Duration::from_secs(420);
+/// Clients have two minutes to read the new authority from their Secret, so the replacement is slow on
+/// purpose.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Requests a new authority by the annotation. A failover afterwards shows that the members trust each other.
-pub(crate) async fn authority_replaced(world: &World) -> Result<()> {
+pub(crate) async fn authority_replaced(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     let began = start_times(world, &cluster, &client).await?;
     let old = authority(world, &cluster).await?;
@@ -34,42 +34,46 @@ pub(crate) async fn authority_replaced(world: &World) -> Result<()> {
     let request = format!("{}", world.next_number());
     cluster.patch(world, &json!({"metadata": {"annotations": {labels::ROTATE_CA: request}}})).await?;
     let mut both = false;
-    let (new, took) = wait::until("one new authority, and nobody trusts the old one", ROTATION, async || {
-        let current = authority(world, &cluster).await?;
-        let trusted = trusted(world, &cluster).await?;
-        both |= certificates(&trusted) == 2;
-        let told = cluster.look(world).await?.condition(conditions::types::CERTIFICATES_VALID);
-        let valid = told
-            .as_ref()
-            .is_some_and(|(status, reason, _)| status == "True" && reason == conditions::reasons::VALID);
-        let done = current != old && trusted.trim() == current.trim() && valid;
-        Ok(if done { Ok(current) } else { Err(format!("{} trusted, {told:?}", certificates(&trusted))) })
-    })
-    .await?;
-    ensure!(both, "there was no time in which clients were told of both");
+    let (new, took) =
+        wait::timed("one new authority, and nobody trusts the old one", ROTATION_TIMEOUT, async || {
+            let current = authority(world, &cluster).await?;
+            let trusted = trusted(world, &cluster).await?;
+            both |= certificates(&trusted) == 2;
+            let seen = cluster.snapshot(world).await?;
+            let condition = seen.condition(conditions::types::CERTIFICATES_VALID);
+            let valid =
+                condition.is_some_and(|it| it.status == "True" && it.reason == conditions::reasons::VALID);
+            let done = current != old && trusted.trim() == current.trim() && valid;
+            Ok(if done {
+                Ok(current)
+            } else {
+                Err(format!("{} trusted, {condition:?}", certificates(&trusted)))
+            })
+        })
+        .await?;
+    ensure!(both, "the clients' Secret never held both authorities");
     ensure!(certificates(&new) == 1, "the new authority is {} certificates", certificates(&new));
     world.say(format!("the authority was replaced within {:.0} s", took.as_secs_f64()));
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
-    ensure!(after.leader() == before.leader(), "the primary changed: {before} became {after}");
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    after.ensure_same_leader(&before)?;
     ensure!(start_times(world, &cluster, &client).await? == began, "PostgreSQL was restarted");
-    let (text, longest) = gaps(&client.between(world, since, now()).await?);
-    world.say(format!("gap all the while: {text}"));
-    report_duration(world, "longest gap", longest, Duration::from_secs(1), HANG)?;
+    client.report_gap(world, "gap all the while", since, Duration::from_secs(1)).await?;
     client.finish(world, &cluster).await?;
     failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await
 }
 
-/// The authority that signs certificates.
-async fn authority(world: &World, cluster: &Cluster) -> Result<String> {
-    read_secret(world, cluster, &names::ca_secret(&cluster.name), "ca.crt").await
+/// Returns the certificate of the authority that currently signs.
+async fn authority(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+    read_ca_bundle(world, cluster, &names::ca_secret(&cluster.name)).await
 }
 
-/// The authorities that clients trust.
-async fn trusted(world: &World, cluster: &Cluster) -> Result<String> {
-    read_secret(world, cluster, &names::app_secret(&cluster.name), "ca.crt").await
+/// Returns the bundle of authorities that clients trust.
+async fn trusted(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+    read_ca_bundle(world, cluster, &names::app_secret(&cluster.name)).await
 }
 
-async fn read_secret(world: &World, cluster: &Cluster, name: &str, key: &str) -> Result<String> {
+async fn read_ca_bundle(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<String> {
+    let key = "ca.crt";
     let secret = world.api::<Secret>(&cluster.namespace).get(name).await?;
     let data = secret.data.with_context(|| format!("{name} is empty"))?;
     let bytes = data.get(key).with_context(|| format!("{name} has no {key}"))?;

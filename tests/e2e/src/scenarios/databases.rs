@@ -1,4 +1,4 @@
-//! Roles and databases that are defined by resources.
+//! Creates and drops a role and a database through PostgresRole and PostgresDatabase resources.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -8,29 +8,28 @@ use api::conditions::types;
 use api::databases::ObjectStatus;
 use api::names::labels;
 use api::{PostgresDatabase, PostgresRole};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::client::{Client, ClientOptions};
-use crate::cluster::{FORM, HEAL};
+use crate::client::{ClientOptions, ClientPod};
+use crate::cluster::{FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::exec;
 use crate::wait;
-use crate::world::World;
+use crate::world::{E2eWorld, merge_patch};
 
 /// A role and a database for the cluster of `minimal.yaml`.
 pub(super) const EXAMPLE: &str = "databases.yaml";
-/// Timeout from apply to `Ready`.
-const MADE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails if the operator lacks permissions on the resources, the Secret's login fails, the role does not own its
-/// database, or the finalizer is either never removed or removed without a drop.
-pub(crate) async fn from_resources(world: &World) -> Result<()> {
+/// Fails if the operator lacks permissions on the resources, the Secret's login fails, the role does not own
+/// its database, or the finalizer is either never removed or removed without a drop.
+pub(crate) async fn from_resources(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    cluster.whole(world, 3, FORM).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let path = world.tree.join("examples").join(EXAMPLE);
     let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let mut documents = serde_yaml::Deserializer::from_str(&text);
@@ -42,14 +41,12 @@ pub(crate) async fn from_resources(world: &World) -> Result<()> {
 
     let secret = roles.get(&role.name_any()).await?.status.and_then(|status| status.secret);
     let secret = secret.context("the role has no Secret")?;
-    let client =
-        Client::start(world, &cluster, &ClientOptions { secret: Some(secret), ..ClientOptions::default() })
-            .await?;
-    client.finish(world, &cluster).await?;
+    let options = ClientOptions { secret: Some(secret), ..ClientOptions::default() };
+    ClientPod::start(world, &cluster, &options).await?.finish(world, &cluster).await?;
 
     drop_and_wait(&databases, &database.name_any()).await?;
     drop_and_wait(&roles, &role.name_any()).await?;
-    let leader = cluster.look(world).await?.leader().context("nobody leads")?.to_owned();
+    let leader = cluster.leader(world).await?;
     let left = "select datname from pg_database where datname = 'shop' union all select rolname from pg_roles where rolname = 'shop'";
     let command =
         ["psql", "--username=postgres", "--no-psqlrc", "--tuples-only", "--no-align", "--command", left];
@@ -58,9 +55,9 @@ pub(crate) async fn from_resources(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Creates the resource and waits until it is in PostgreSQL.
+/// Creates the resource and waits until its role or database exists in PostgreSQL.
 async fn create_and_wait<K>(
-    world: &World,
+    world: &E2eWorld,
     objects: &Api<K>,
     object: &K,
     status: impl Fn(&K) -> Option<&ObjectStatus>,
@@ -70,7 +67,7 @@ where
 {
     let name = object.name_any();
     objects.create(&PostParams::default(), object).await.with_context(|| format!("create {name}"))?;
-    let ((), took) = wait::until(&format!("{name} is in PostgreSQL"), MADE, async || {
+    let ((), took) = wait::timed(&format!("{name} is in PostgreSQL"), READY_TIMEOUT, async || {
         let seen = objects.get(&name).await?;
         let conditions = status(&seen).map(|status| status.conditions.clone()).unwrap_or_default();
         let ready = conditions.iter().any(|it| it.type_ == types::READY && it.status == "True");
@@ -87,21 +84,19 @@ where
     K: Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
 {
     let change = json!({"spec": {"deletionPolicy": "Delete"}});
-    objects
-        .patch(name, &PatchParams::default(), &Patch::Merge(&change))
+    merge_patch(objects, name, &change)
         .await
-        .with_context(|| format!("have {name} dropped"))?;
-    wait::until(&format!("{name} waits for its drop"), HEAL, async || {
+        .with_context(|| format!("set the deletion policy of {name}"))?;
+    wait::until(&format!("{name} waits for its drop"), HEAL_TIMEOUT, async || {
         let seen = objects.get(name).await?;
         let noted = seen.finalizers().iter().any(|there| there == labels::DROP);
         wait::when(noted, || format!("{:?}", seen.finalizers()))
     })
     .await?;
     objects.delete(name, &DeleteParams::default()).await.with_context(|| format!("delete {name}"))?;
-    wait::until(&format!("{name} is dropped"), HEAL, async || {
+    wait::until(&format!("{name} is dropped"), HEAL_TIMEOUT, async || {
         let left = objects.get_opt(name).await?;
         wait::when(left.is_none(), || format!("{left:?}"))
     })
-    .await?;
-    Ok(())
+    .await
 }

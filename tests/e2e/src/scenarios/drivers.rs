@@ -11,15 +11,15 @@ use api::names;
 use serde_json::json;
 
 pub(crate) use self::pools::recover;
-use self::programs::{Programs, container};
-use crate::cluster::FORM;
-use crate::world::World;
+use self::programs::{DriverPod, container};
+use crate::cluster::FORM_TIMEOUT;
+use crate::world::E2eWorld;
 
 const POD: &str = "drivers";
 /// Timeout for all programs in both containers, one after another.
-const BOUND: Duration = Duration::from_secs(300);
+const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The ways to connect that `tests/drivers/run.sh` knows.
+/// The ways to connect that `tests/drivers/run.sh` supports.
 const WAYS: [&str; 3] = ["uri", "keys", "environment"];
 /// Each driver, and whether it reads libpq's environment variables.
 const DRIVERS: [(&str, bool); 12] = [
@@ -38,17 +38,17 @@ const DRIVERS: [(&str, bool); 12] = [
 ];
 
 /// Fails if a driver rejects a parameter in `uri`, or the certificate does not cover the Secret's host.
-pub(crate) async fn connect(world: &World) -> Result<()> {
+pub(crate) async fn connect(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    cluster.whole(world, 3, FORM).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let secret = names::app_secret(&cluster.name);
     let environment = json!([{"secretRef": {"name": secret}}]);
     let containers = [
         container("mounted", &["uri", "keys"], &json!([])),
         container("environment", &["environment"], &environment),
     ];
-    let pod = Programs::start(world, &cluster, POD, &containers).await?;
-    pod.end(BOUND).await?;
+    let pod = DriverPod::start(world, &cluster, POD, &containers).await?;
+    pod.wait_until_ended(PROGRAMS_TIMEOUT).await?;
     let lines = pod.log("mounted").await? + &pod.log("environment").await?;
     let outcomes = outcomes(&lines);
     for line in table(&outcomes) {
@@ -62,7 +62,7 @@ pub(crate) async fn connect(world: &World) -> Result<()> {
 /// Outcomes by driver and way.
 type Outcomes<'a> = BTreeMap<(&'a str, &'a str), &'a str>;
 
-/// Reads what `run.sh` prints, among whatever else the programs write.
+/// Parses the result lines of `run.sh`, and skips any other output of the programs.
 fn outcomes(lines: &str) -> Outcomes<'_> {
     let outcome = |line| {
         let mut fields = str::split(line, '\t');

@@ -1,7 +1,7 @@
 //! The elector runs as a sidecar of an application that asks it every 100 ms who leads.
 //!
-//! Fails if a leader trusts the record instead of its own deadline (an isolated pod then leads beside its successor), a
-//! deleted leader does not release its lease, or the electors ignore their watch.
+//! Fails if a leader trusts the record instead of its own deadline (an isolated pod then leads beside its
+//! successor), a deleted leader does not release its lease, or the electors ignore their watch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams};
+use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::GroupVersionKind;
 use kube::discovery::ApiResource;
 use serde_json::{Value, json};
@@ -18,23 +18,21 @@ use crate::cluster::report_duration;
 use crate::elector_log::ElectorLog;
 use crate::faults;
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, kib_to_mib, now};
 
 /// The TTL of the example.
 const TTL: Duration = Duration::from_secs(10);
-/// After this time without a renewal a leader stops.
+/// A leader must stop claiming after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);
 /// Target for a new leader when the old one released its lease, as in a rolling update.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const RELEASE_TARGET: Duration = Duration::from_secs(1);
 /// Target for a new leader after the TTL has expired.
-const SLACK: Duration = Duration::from_secs(1);
-/// Timeout of every wait.
-const BOUND: Duration = Duration::from_secs(120);
-/// How long an outage of the API server lasts.
-const OUTAGE: Duration = Duration::from_secs(60);
+const EXPIRY_TARGET: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const API_OUTAGE: Duration = Duration::from_secs(60);
 
 /// Deletes the leader, kills it, cuts it off, stops the API server and restarts all pods.
-pub(crate) async fn sidecar(world: &World) -> Result<()> {
+pub(crate) async fn sidecar(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("elector").await?;
     apply_example(world, &namespace).await?;
     let log = ElectorLog::start(world.api::<Pod>(&namespace), "app=web");
@@ -49,23 +47,19 @@ pub(crate) async fn sidecar(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-async fn delete_leader(world: &World, namespace: &str, log: &ElectorLog, leader: &str) -> Result<String> {
+async fn delete_leader(world: &E2eWorld, namespace: &str, log: &ElectorLog, leader: &str) -> Result<String> {
     let since = now();
-    world
-        .api::<Pod>(namespace)
-        .delete(leader, &DeleteParams::default())
-        .await
-        .context("delete the leader")?;
+    world.delete_pod(namespace, leader, None).await?;
     let next = wait_for_leader(log, Some(leader)).await?;
     let (named, between) =
         (log.time_until_named(&next, since)?, log.time_between_claims(leader, &next, since)?);
     world.say(format!("leader deleted: {:.2} s without a leader", between.as_secs_f64()));
-    report_duration(world, "until the next is named", named, AT_ONCE, BOUND)?;
+    report_duration(world, "until the next is named", named, RELEASE_TARGET, TIMEOUT)?;
     log.ensure_one_leader()?;
     Ok(next)
 }
 
-async fn kill_elector(world: &World, namespace: &str, log: &ElectorLog, leader: &str) -> Result<String> {
+async fn kill_elector(world: &E2eWorld, namespace: &str, log: &ElectorLog, leader: &str) -> Result<String> {
     let pod = world.api::<Pod>(namespace).get(leader).await?;
     let node = node_of(&pod)?;
     let id = container_id(&pod, "elector").context("the elector's container is not known")?;
@@ -74,44 +68,44 @@ async fn kill_elector(world: &World, namespace: &str, log: &ElectorLog, leader: 
     let next = wait_for_leader(log, Some(leader)).await?;
     let named = log.time_until_named(&next, since)?;
     world.say("leader killed");
-    report_duration(world, "until the next is named", named, TTL + SLACK, BOUND)?;
+    report_duration(world, "until the next is named", named, TTL + EXPIRY_TARGET, TIMEOUT)?;
     log.ensure_one_leader()?;
     Ok(next)
 }
 
-async fn cut_leader_off(world: &World, log: &ElectorLog, leader: &str) -> Result<String> {
+async fn cut_leader_off(world: &E2eWorld, log: &ElectorLog, leader: &str) -> Result<String> {
     let living = log.running_pods().await?;
     let pod = living.iter().find(|pod| pod.name_any() == leader).context("the leader does not run")?;
     let since = now();
     faults::cut(world, &node_of(pod)?).await?;
     let others: Vec<String> =
         living.iter().map(kube::ResourceExt::name_any).filter(|name| name != leader).collect();
-    let (next, _) = wait::until("the others name one of them", BOUND, async || {
-        Ok(common_leader(log, &others)
-            .filter(|name| name != leader)
-            .ok_or_else(|| last_answers(log, &others)))
+    let next = wait::until("the others name one of them", TIMEOUT, async || {
+        let next = common_leader(log, &others).filter(|name| name != leader);
+        Ok(next.ok_or_else(|| last_answers(log, &others)))
     })
     .await?;
     let named = log.time_until_named(&next, since)?;
-    faults::mend(world).await?;
+    faults::end_all(world).await?;
     wait_for_leader(log, None).await?;
     let between = log.time_between_claims(leader, &next, since)?;
     let before = between.as_secs_f64();
     world.say(format!("leader cut off: it stopped claiming {before:.2} s before the next began"));
-    report_duration(world, "until the next is named", named, TTL + SLACK, BOUND)?;
+    report_duration(world, "until the next is named", named, TTL + EXPIRY_TARGET, TIMEOUT)?;
     log.ensure_one_leader()?;
     Ok(next)
 }
 
-async fn stop_api_server(world: &World, log: &ElectorLog, leader: &str) -> Result<String> {
+async fn stop_api_server(world: &E2eWorld, log: &ElectorLog, leader: &str) -> Result<String> {
     faults::stop_api(world).await?;
     let stopped = now();
-    tokio::time::sleep(OUTAGE).await;
+    tokio::time::sleep(API_OUTAGE).await;
     let back = now();
-    faults::mend(world).await?;
+    faults::end_all(world).await?;
     let next = wait_for_leader(log, None).await?;
     let last = log.last_claim(stopped..back);
-    let claimed = last.as_ref().map_or(Duration::ZERO, |(_, answer)| micros(answer.asked - stopped));
+    let claimed =
+        last.as_ref().map_or(Duration::ZERO, |(_, answer)| Duration::from_micros(answer.asked - stopped));
     world.say(format!(
         "60 s without the API server: the last claim after {:.2} s; {} leads {:.2} s after its return",
         claimed.as_secs_f64(),
@@ -123,27 +117,26 @@ async fn stop_api_server(world: &World, log: &ElectorLog, leader: &str) -> Resul
     Ok(next)
 }
 
-async fn restart_pods(world: &World, namespace: &str, log: &ElectorLog, leader: &str) -> Result<()> {
+async fn restart_pods(world: &E2eWorld, namespace: &str, log: &ElectorLog, leader: &str) -> Result<()> {
     let since = now();
     let restart = json!({"spec": {"template": {"metadata": {"annotations": {"rolled": since.to_string()}}}}});
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("apps", "v1", "Deployment"));
     let deployments = Api::<DynamicObject>::namespaced_with(world.client.clone(), namespace, &kind);
-    let old: Vec<String> = log.running_pods().await?.iter().map(kube::ResourceExt::name_any).collect();
+    let old = log.running_pod_names().await?;
     deployments.patch("web", &PatchParams::default(), &Patch::Merge(&restart)).await?;
-    wait::until("all pods are new", BOUND, async || {
-        let living = log.running_pods().await?;
-        let there: Vec<String> = living.iter().map(kube::ResourceExt::name_any).collect();
+    wait::until("all pods are new", TIMEOUT, async || {
+        let there = log.running_pod_names().await?;
         wait::when(there.len() == 3 && !there.iter().any(|pod| old.contains(pod)), || there.join(", "))
     })
     .await?;
     let next = wait_for_leader(log, Some(leader)).await?;
     let longest = log.longest_without_leader(since..now());
     world.say(format!("rolled: {next} leads"));
-    report_duration(world, "longest without a leader", longest, AT_ONCE, BOUND)
+    report_duration(world, "longest without a leader", longest, RELEASE_TARGET, TIMEOUT)
 }
 
 /// Checks that every elector uses less than 10 MiB of memory.
-async fn check_memory(world: &World, log: &ElectorLog) -> Result<()> {
+async fn check_memory(world: &E2eWorld, log: &ElectorLog) -> Result<()> {
     let mut most = 0;
     for pod in log.running_pods().await? {
         let id = container_id(&pod, "elector").context("the elector's container is not known")?;
@@ -151,18 +144,13 @@ async fn check_memory(world: &World, log: &ElectorLog) -> Result<()> {
         let script = format!(
             "for p in $(grep -l {id} /proc/[0-9]*/cgroup | cut -d/ -f3); do grep VmRSS /proc/$p/status; done"
         );
-        let told = world.rig(&["shell", &node_of(&pod)?, "sh", "-c", &script]).await?;
-        let kib = told.split_whitespace().find_map(|word| word.parse::<u64>().ok());
-        most = most.max(kib.with_context(|| format!("no size of {}: {told}", pod.name_any()))?);
+        let printed = world.shell(&node_of(&pod)?, &script).await?;
+        let kib = printed.split_whitespace().find_map(|word| word.parse::<u64>().ok());
+        most = most.max(kib.with_context(|| format!("no size of {}: {printed}", pod.name_any()))?);
     }
-    world.say(format!("resident: at most {:.1} MiB", mib(most)));
+    world.say(format!("resident: at most {:.1} MiB", kib_to_mib(most)));
     ensure!(most < 10 * 1024, "an elector holds {most} KiB");
     Ok(())
-}
-
-#[expect(clippy::cast_precision_loss, reason = "for people")]
-fn mib(kib: u64) -> f64 {
-    kib as f64 / 1024.0
 }
 
 fn node_of(pod: &Pod) -> Result<String> {
@@ -174,7 +162,7 @@ fn container_id(pod: &Pod, name: &str) -> Option<String> {
     statuses.iter().find(|it| it.name == name)?.container_id.clone()
 }
 
-async fn apply_example(world: &World, namespace: &str) -> Result<()> {
+async fn apply_example(world: &E2eWorld, namespace: &str) -> Result<()> {
     let file = world.tree.join("examples/elector/web.yaml");
     let text = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
     let text =
@@ -188,11 +176,8 @@ async fn apply_example(world: &World, namespace: &str) -> Result<()> {
             object["apiVersion"].as_str().context("an apiVersion")?.rsplit_once('/').unwrap_or(("", "v1"));
         let version = if group.is_empty() { "v1" } else { version };
         let kind = GroupVersionKind::gvk(group, version, object["kind"].as_str().context("a kind")?);
-        let api = Api::<DynamicObject>::namespaced_with(
-            world.client.clone(),
-            namespace,
-            &ApiResource::from_gvk(&kind),
-        );
+        let resource = ApiResource::from_gvk(&kind);
+        let api = Api::<DynamicObject>::namespaced_with(world.client.clone(), namespace, &resource);
         let name = object["metadata"]["name"].as_str().context("a name")?.to_owned();
         api.patch(&name, &PatchParams::apply("matriarch-e2e").force(), &Patch::Apply(&object))
             .await
@@ -203,17 +188,16 @@ async fn apply_example(world: &World, namespace: &str) -> Result<()> {
 
 /// Waits until three pods name the same leader, which is one of them and not the old one.
 async fn wait_for_leader(log: &ElectorLog, gone: Option<&str>) -> Result<String> {
-    let (name, _) = wait::until("three pods name one leader", BOUND, async || {
-        let pods: Vec<String> = log.running_pods().await?.iter().map(kube::ResourceExt::name_any).collect();
+    wait::until("three pods name one leader", TIMEOUT, async || {
+        let pods = log.running_pod_names().await?;
         let name = common_leader(log, &pods)
             .filter(|name| pods.len() == 3 && pods.contains(name) && gone != Some(name.as_str()));
         Ok(name.ok_or_else(|| last_answers(log, &pods)))
     })
-    .await?;
-    Ok(name)
+    .await
 }
 
-/// The leader that all these pods named last.
+/// Returns the leader if the last answers of all these pods name the same one.
 fn common_leader(log: &ElectorLog, pods: &[String]) -> Option<String> {
     let mut names = pods.iter().map(|pod| log.last_answer(pod).map(|answer| answer.name));
     let first = names.next()??;
@@ -224,8 +208,4 @@ fn last_answers(log: &ElectorLog, pods: &[String]) -> String {
     let last: BTreeMap<&String, Option<String>> =
         pods.iter().map(|pod| (pod, log.last_answer(pod).map(|answer| answer.name))).collect();
     format!("{last:?}")
-}
-
-fn micros(micros: u64) -> Duration {
-    Duration::from_micros(micros)
 }

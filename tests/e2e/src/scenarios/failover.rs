@@ -1,93 +1,84 @@
 //! The primary fails in different ways; afterwards the cluster must recover by itself.
 //!
-//! Fails if a primary acknowledges with an empty `synchronous_standby_names`, a lagging standby is promoted, the old
-//! primary stays in `pgwrite`, or a standby needs help to rejoin.
+//! Fails if a primary acknowledges with an empty `synchronous_standby_names`, a lagging standby is promoted,
+//! the old primary stays in `pgwrite`, or a standby needs help to rejoin.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::client::{Client, ClientOptions, gaps, list};
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::client::{ClientOptions, ClientPod, list};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT};
 use crate::faults::{self, Fault, Victim};
 use crate::judge;
-use crate::snapshot::{Member, Snapshot};
+use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
-use crate::world::{World, now};
-
-/// A gap longer than this is a hang, not a slow machine.
-pub(crate) const HANG: Duration = Duration::from_secs(60);
+use crate::world::{E2eWorld, now};
 
 /// How long the scenario waits for a change that must not happen.
-const NOTHING_HAPPENS: Duration = Duration::from_secs(6);
+const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
 impl Fault {
     /// The target for the longest gap.
     fn target(self) -> Duration {
         match self {
-            // The others wait for a member that is silent, and a stopped postmaster has the 3 s of `fence` to resume.
+            // The standbys wait for a silent member before they elect, and a stopped postmaster gets the 3 s
+            // of `failover.fence` to resume.
             Self::AgentFrozen | Self::PostmasterFrozen | Self::PodFrozen => Duration::from_secs(6),
-            _ if self.takes_its_node() => Duration::from_secs(6),
+            _ if self.affects_whole_node() => Duration::from_secs(6),
             _ => Duration::from_secs(3),
         }
     }
 }
 
 /// Causes a fault of the primary of the shared cluster.
-pub(crate) async fn run_fault(world: &World, fault: Fault) -> Result<()> {
+pub(crate) async fn run_fault(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     run_fault_on(world, &cluster, fault, 3).await
 }
 
-/// Causes a fault of the primary while clients write, waits for the next one, ends the fault, and compares the logs of
-/// the clients with the database.
+/// Causes a fault of the primary while clients write, and waits for the next epoch. Then ends the fault, and
+/// compares the clients' logs with the database.
 pub(crate) async fn run_fault_on(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
     fault: Fault,
     instances: usize,
 ) -> Result<()> {
-    let before = cluster.whole(world, instances, FORM).await?;
+    let before = cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     let client = start_bystander(world, cluster, &before).await?;
     let since = now();
     fault.inject(world, cluster, before.leader_pod()?).await?;
     wait_for_next_epoch(world, cluster, &before).await?;
     client.wait_until_resumed(world, now()).await?;
-    let logs = client.between(world, since, now()).await?;
-    let (text, longest) = gaps(&logs);
-    world.say(format!("gap: {text}"));
-    report_duration(world, "longest gap", longest, fault.target(), HANG)?;
-    faults::mend(world).await?;
-    let after = judge::wait_for_one_primary(world, cluster, &client, instances, HEAL).await?;
+    client.report_gap(world, "gap", since, fault.target()).await?;
+    faults::end_all(world).await?;
+    let after = judge::wait_for_one_primary(world, cluster, &client, instances, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
-    client.finish(world, cluster).await?;
-    Ok(())
+    client.finish(world, cluster).await
 }
 
-/// Kills the container of the current primary three times in a row, before the member of the last round has recovered.
-/// Then kills the last container a second and a third time as soon as it is ready (K8). The kubelet waits 10 s and 20 s
-/// before it restarts that one; a container that also ended by itself would soon wait for minutes, so every restart
-/// must be one that the scenario caused.
+/// Kills the container of the current primary three times in a row, without waiting for the previous victim
+/// to recover. Then kills the last victim twice more, each time as soon as it is ready (K8).
 ///
-/// Fails if the supervisor exits with PostgreSQL, a liveness probe kills a member in recovery, or a member needs a new
-/// pod to rejoin.
-pub(crate) async fn kill_container_repeatedly(world: &World) -> Result<()> {
+/// The kubelet's restart back-off is then 10 s and 20 s, and any further exit would soon raise it to minutes.
+/// So the scenario checks that it caused every restart itself. It fails if the supervisor exits with
+/// PostgreSQL, a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
+pub(crate) async fn kill_container_repeatedly(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
-    let client = Client::start(world, &cluster, &ClientOptions::default()).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let client = ClientPod::start(world, &cluster, &ClientOptions::default()).await?;
     let mut last = before.leader_pod()?.clone();
     for round in 1..=3 {
-        let seen = cluster.agreed(world, HEAL).await?;
+        let seen = cluster.wait_until_agreed(world).await?;
         let primary = seen.leader_pod()?;
         let since = now();
         Fault::Container.inject(world, &cluster, primary).await?;
         wait_for_next_epoch(world, &cluster, &seen).await?;
         client.wait_until_resumed(world, now()).await?;
-        let logs = client.between(world, since, now()).await?;
-        let (text, longest) = gaps(&logs);
-        world.say(format!("round {round}, {}: gap {text}", primary.name));
-        report_duration(world, "longest gap", longest, Fault::Container.target(), HANG)?;
+        let label = format!("gap in round {round}, {}", primary.name);
+        client.report_gap(world, &label, since, Fault::Container.target()).await?;
         last = primary.clone();
     }
     for kills in 2..=3 {
@@ -98,17 +89,21 @@ pub(crate) async fn kill_container_repeatedly(world: &World) -> Result<()> {
         let seconds = start.elapsed().as_secs_f64();
         world.say(format!("{}, time {kills}: ready again after {seconds:.1} s", last.name));
     }
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
-    client.finish(world, &cluster).await?;
-    Ok(())
+    client.finish(world, &cluster).await
 }
 
 /// Waits until the member is ready and its container has restarted exactly this many times.
-async fn wait_for_restarts(world: &World, cluster: &Cluster, before: &Member, times: i32) -> Result<Member> {
+async fn wait_for_restarts(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    before: &MemberPod,
+    times: i32,
+) -> Result<MemberPod> {
     let what = format!("{} ready after {times} restarts", before.name);
-    let (member, _) = wait::until(&what, HEAL, async || {
-        let seen = cluster.look(world).await?;
+    let member = wait::until(&what, HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
         let member = seen.member(&before.name).filter(|member| {
             member.ready && member.container.is_some() && member.restarts >= before.restarts + times
         });
@@ -127,78 +122,66 @@ async fn wait_for_restarts(world: &World, cluster: &Cluster, before: &Member, ti
 
 /// Stops the postmaster of the primary for a second, which must change nothing, and then for good.
 ///
-/// Fails if the agent relies on its open session, which still works while the postmaster is stopped, or if it treats a
-/// short pause as a failure.
-pub(crate) async fn postmaster_frozen(world: &World) -> Result<()> {
+/// Fails if the agent relies on its open session, which still works while the postmaster is stopped, or if it
+/// treats a short pause as a failure.
+pub(crate) async fn postmaster_frozen(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let primary = before.leader_pod()?;
     let postmaster = format!("\"$(head -n 1 {}/postmaster.pid)\"", api::names::paths::PGDATA);
     let script = format!("kill -STOP {postmaster} && sleep 1; kill -CONT {postmaster}");
     faults::exec(world, &cluster.namespace, &primary.name, &["sh", "-c", &script]).await?;
-    // Longer than the agent would need to notice.
-    tokio::time::sleep(NOTHING_HAPPENS).await;
-    let after = cluster.whole(world, 3, HEAL).await?;
-    let epoch = |seen: &Snapshot| seen.record.as_ref().map(|record| record.epoch);
-    ensure!(
-        epoch(&after) == epoch(&before) && after.leader() == before.leader(),
-        "a stop of a second cost a failover: {}",
-        leader_change(&before, &after)
-    );
+    // Wait longer than the agent would need to start a failover.
+    tokio::time::sleep(OBSERVATION_TIME).await;
+    let after = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
+    after.ensure_no_failover_since(&before).context("a stop of one second caused a failover")?;
     run_fault_on(world, &cluster, Fault::PostmasterFrozen, 3).await
 }
 
 /// Cuts off the node of the primary in one of several ways.
-pub(crate) async fn cut_off(world: &World, fault: Fault) -> Result<()> {
+pub(crate) async fn cut_off(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     Box::pin(cut_off_with_session(world, &cluster, fault)).await
 }
 
-/// Cuts off the primary from the other nodes, but not from the API server. With a short `shrinkAfter` it could remove
-/// the standbys from the electorate and rightly go on alone, without a failover.
-pub(crate) async fn cut_from_peers(world: &World) -> Result<()> {
+/// Cuts off the primary from the other nodes, but not from the API server. The cluster has a long
+/// `shrinkAfter`, because otherwise the primary could remove the standbys from the electorate and correctly
+/// continue alone.
+pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("peers").await?;
     let change = json!({"spec": {"failover": {"shrinkAfter": "5m"}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
     Box::pin(cut_off_with_session(world, &cluster, Fault::CutFromPeers)).await?;
     world.remove_namespace(&namespace).await
 }
 
 /// Cuts off the primary while a client on its node keeps a connection to it.
 ///
-/// Fails if the primary keeps acknowledging alone or shrinks its electorate without the record, or if standbys consider
-/// it healthy because they still hear it or because it still writes to the API server.
-async fn cut_off_with_session(world: &World, cluster: &Cluster, fault: Fault) -> Result<()> {
-    let before = cluster.whole(world, 3, FORM).await?;
+/// Fails if the primary keeps acknowledging alone or shrinks its electorate without the record, or if
+/// standbys consider it healthy because they still hear it or because it still writes to the API server.
+async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault) -> Result<()> {
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let primary = before.leader_pod()?.clone();
     let client = start_bystander(world, cluster, &before).await?;
-    let inside = ClientOptions {
-        node: primary.node.clone(),
-        host: Some(cluster.member_host(&primary.name)),
-        only_kept: true,
-        ..ClientOptions::default()
-    };
-    let inside = Client::start(world, cluster, &inside).await?;
+    let inside = ClientOptions::beside(cluster, &primary.name, primary.node.clone());
+    let inside = ClientPod::start(world, cluster, &inside).await?;
 
     let since = now();
     fault.inject(world, cluster, &primary).await?;
     let cut = now();
     wait_for_next_epoch(world, cluster, &before).await?;
     client.wait_until_resumed(world, now()).await?;
-    let logs = client.between(world, since, now()).await?;
-    let (text, longest) = gaps(&logs);
-    world.say(format!("gap: {text}"));
-    report_duration(world, "longest gap", longest, fault.target(), HANG)?;
-    let during = cluster.agreed(world, HEAL).await?;
+    client.report_gap(world, "gap", since, fault.target()).await?;
+    let during = cluster.wait_until_agreed(world).await?;
     ensure!(during.leader() != Some(&primary.name), "the cut-off member still leads: {during}");
-    faults::mend(world).await?;
+    faults::end_all(world).await?;
 
-    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL).await?;
+    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
     // Count up to now, because a former primary must not acknowledge anything after its return either.
     let alone = inside.between(world, cut, now()).await?;
-    // Without an attempt the test would show nothing.
+    // The session must have attempted writes, or the next check would prove nothing.
     ensure!(
         !alone.is_empty() && alone.iter().all(|log| log.error + log.unknown > 0),
         "the session on the cut-off node attempted nothing: {}",
@@ -211,46 +194,47 @@ async fn cut_off_with_session(world: &World, cluster: &Cluster, fault: Fault) ->
     Ok(())
 }
 
-/// Waits for a committed epoch after the fault, so that what is measured next does not include the last moments before
-/// the fault took effect. Prints when it came: a gap that is longer is due to the route or to the clients.
+/// Waits until a later epoch is open, so that the next check cannot count writes from before the fault took
+/// effect. Prints how long that took. Any additional gap is due to the route or the clients.
 pub(crate) async fn wait_for_next_epoch(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
-    before: &Snapshot,
-) -> Result<Duration> {
-    let old = before.record.as_ref().map_or(0, |record| record.epoch.0);
-    let ((), took) = wait::until("a committed epoch after the fault", HANG, async || {
-        let seen = cluster.look(world).await?;
-        let later =
-            seen.record.as_ref().is_some_and(|record| record.epoch.0 > old && record.fence_xid.is_some());
-        wait::when(later, || seen.to_string())
-    })
-    .await?;
-    world.say(format!("the next epoch was seen {:.1} s after the fault was made", took.as_secs_f64()));
-    Ok(took)
+    before: &ClusterSnapshot,
+) -> Result<()> {
+    let (old, start) = (before.epoch().unwrap_or(0), Instant::now());
+    let is_later = |seen: &ClusterSnapshot| {
+        seen.record.as_ref().is_some_and(|record| record.epoch.0 > old && record.fence_xid.is_some())
+    };
+    cluster.wait_until(world, "a committed epoch after the fault", HANG_LIMIT, is_later).await?;
+    world.say(format!("the next epoch was seen {:.1} s after the fault", start.elapsed().as_secs_f64()));
+    Ok(())
 }
 
 /// Starts a client on another node than the primary, so that the fault does not affect it.
-pub(crate) async fn start_bystander(world: &World, cluster: &Cluster, seen: &Snapshot) -> Result<Client> {
+pub(crate) async fn start_bystander(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    seen: &ClusterSnapshot,
+) -> Result<ClientPod> {
     let node = seen.leader_pod()?.node.as_deref().context("the primary has no node")?;
     let node = world.node_besides(&[node]).await?;
-    Client::start(world, cluster, &ClientOptions { node: Some(node), ..ClientOptions::default() }).await
+    ClientPod::start(world, cluster, &ClientOptions { node: Some(node), ..ClientOptions::default() }).await
 }
 
-pub(crate) fn leader_change(before: &Snapshot, after: &Snapshot) -> String {
-    let epoch = |seen: &Snapshot| seen.record.as_ref().map_or(0, |record| record.epoch.0);
-    let name = |seen: &Snapshot| seen.leader().unwrap_or("nobody").to_owned();
+pub(crate) fn leader_change(before: &ClusterSnapshot, after: &ClusterSnapshot) -> String {
+    let epoch = |seen: &ClusterSnapshot| seen.epoch().unwrap_or(0);
+    let name = |seen: &ClusterSnapshot| seen.leader().unwrap_or("nobody").to_owned();
     format!("{} (epoch {}) → {} (epoch {})", name(before), epoch(before), name(after), epoch(after))
 }
 
 /// Makes `wanted` the primary by freezing the other standbys during a switchover.
 pub(crate) async fn make_leader(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
     wanted: &str,
     instances: usize,
-) -> Result<Snapshot> {
-    let seen = cluster.whole(world, instances, HEAL).await?;
+) -> Result<ClusterSnapshot> {
+    let seen = cluster.wait_until_whole(world, instances, HEAL_TIMEOUT).await?;
     let primary = seen.leader_pod()?;
     if primary.name == wanted {
         return Ok(seen);
@@ -259,11 +243,7 @@ pub(crate) async fn make_leader(
         faults::freeze(world, &Victim::of(cluster, other)?).await?;
     }
     cluster.delete_pod(world, &primary.name, None).await?;
-    wait::until("the wanted primary", HANG, async || {
-        let seen = cluster.look(world).await?;
-        wait::when(seen.leader() == Some(wanted), || seen.to_string())
-    })
-    .await?;
-    faults::mend(world).await?;
-    cluster.whole(world, instances, HEAL).await
+    cluster.wait_until(world, "the wanted primary", HANG_LIMIT, |seen| seen.leader() == Some(wanted)).await?;
+    faults::end_all(world).await?;
+    cluster.wait_until_whole(world, instances, HEAL_TIMEOUT).await
 }

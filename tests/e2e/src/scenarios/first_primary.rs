@@ -1,15 +1,15 @@
 //! Mistakes that prevent the first primary: each is reported in a condition, and one edit corrects it.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use api::conditions::types;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, FORM, HEAL};
-use crate::wait;
-use crate::world::World;
+use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::world::E2eWorld;
 
-/// A case: name of the cluster, mistake in its spec, condition that reports it, words of the message, and the
-/// correction.
+/// A case consists of the cluster's name, the mistake in its spec, the condition that reports it, words of
+/// the message, and the correction.
 type Case = (&'static str, Value, &'static str, &'static [&'static str], Value);
 
 fn cases() -> Vec<Case> {
@@ -56,10 +56,10 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// Creates all clusters at once, and one whose database is called `postgres`.
+/// Creates the clusters of all cases at once, plus a correct one whose database is called `postgres`.
 ///
 /// Fails if an error appears only in a pod's log, or a correction is refused or not applied by the members.
-pub(crate) async fn corrected(world: &World) -> Result<()> {
+pub(crate) async fn corrected(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("corrections").await?;
     let made = async |name: &str, spec: &Value| {
         let change = json!({"metadata": {"name": name}, "spec": spec});
@@ -71,25 +71,16 @@ pub(crate) async fn corrected(world: &World) -> Result<()> {
         clusters.push((made(name, &wrong).await?, condition, words, right));
     }
     for (cluster, condition, words, right) in &clusters {
-        let what = format!("{} is told what is wrong", cluster.name);
-        let (message, _) = wait::until(&what, HEAL, async || {
-            let told = cluster.look(world).await?.condition(condition);
-            Ok(match told {
-                Some((status, _, message))
-                    if status == "False" && words.iter().all(|word| message.contains(word)) =>
-                {
-                    Ok(message)
-                }
-                other => Err(format!("{other:?}")),
-            })
-        })
-        .await?;
-        world.say(format!("{}: {message}", cluster.name));
+        let explains =
+            |it: &Condition| it.status == "False" && words.iter().all(|word| it.message.contains(word));
+        let reported = cluster.wait_for_condition(world, condition, explains).await;
+        let reported = reported.with_context(|| format!("{} does not report its mistake", cluster.name))?;
+        world.say(format!("{}: {}", cluster.name, reported.message));
         cluster.patch(world, &json!({"spec": right})).await?;
     }
-    plain.whole(world, 1, FORM).await?;
+    plain.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
     for (cluster, ..) in &clusters {
-        cluster.whole(world, 1, FORM).await?;
+        cluster.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
     }
     world.remove_namespace(&namespace).await
 }

@@ -8,27 +8,29 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{LogParams, PostParams};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, FORM};
+use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::steps::restricted_pod_spec;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// The scenario runs all blocks marked `sh` in order; they expect the two servers in `OLD` and `NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("../../../../crates/postgres/tests/servers/migration/source.sql");
 const POD: &str = "migrate";
 /// Timeout for a dump of some megabytes and two restores.
-const BOUND: Duration = Duration::from_secs(300);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Creates the locale of the old server, which the test images lack.
-const LOCALE: &str = "localedef --no-archive -f UTF-8 -i en_US /locales/en_US.utf8";
-/// The server that the database comes from.
-const OLD: &str = "initdb --username=postgres --locale=en_US.utf8 --auth=trust /data/old > /data/log
+const CREATE_LOCALE: &str = "localedef --no-archive -f UTF-8 -i en_US /locales/en_US.utf8";
+const RUN_OLD_SERVER: &str =
+    "initdb --username=postgres --locale=en_US.utf8 --auth=trust /data/old > /data/log
 exec postgres -D /data/old -c listen_addresses=127.0.0.1 -c unix_socket_directories=/data";
-const BEFORE: &str = "until pg_isready --quiet --host=127.0.0.1; do sleep 0.2; done
+const LOAD_SOURCE: &str = "until pg_isready --quiet --host=127.0.0.1; do sleep 0.2; done
 PGOPTIONS='-c client_min_messages=error' psql -Xqv ON_ERROR_STOP=1 -f /source/source.sql \"$OLD\" > /dev/null";
-/// Left out of the comparison: comments, which contain the server versions, and psql commands, which contain a random
-/// key. PostgreSQL 15 writes the table name before each column of a view.
-const AFTER: &str =
+/// Compares the dumps of both servers. It leaves out comments, which contain the server versions, and psql
+/// commands, which contain a random key. It also removes the table name that PostgreSQL 15 writes before a
+/// view's column.
+const COMPARE_DUMPS: &str =
     "dump() { pg_dump --create --no-tablespaces \"$1 dbname=shop\" | grep -v -e '^--' -e '^\\\\'; }
 content() { dump \"$1\" | sed 's/(articles[.]state/(state/'; }
 content \"$OLD\" > old.sql
@@ -36,10 +38,10 @@ content \"$NEW\" > new.sql
 diff old.sql new.sql && echo \"$(wc -l < new.sql) lines are equal\"";
 
 /// Fails if an object is not restored, `pg_restore` warns, or a documented command does not work.
-pub(crate) async fn from_15(world: &World) -> Result<()> {
+pub(crate) async fn from_15(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("migration").await?;
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &cluster_changes()).await?;
-    cluster.whole(world, 2, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &cluster_changes()).await?;
+    cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
 
     let source: ConfigMap =
         serde_json::from_value(json!({"metadata": {"name": POD}, "data": {"source.sql": SOURCE}}))?;
@@ -47,7 +49,7 @@ pub(crate) async fn from_15(world: &World) -> Result<()> {
     let pods = world.api::<Pod>(&namespace);
     let pod: Pod = serde_json::from_value(pod(&cluster))?;
     pods.create(&PostParams::default(), &pod).await.context("create the pod between the servers")?;
-    let (code, _) = wait::until("the database has moved", BOUND, async || {
+    let code = wait::until("the database has moved", MIGRATION_TIMEOUT, async || {
         let status = pods.get(POD).await?.status.unwrap_or_default();
         let clients = status.container_statuses.iter().flatten().filter(|it| it.name == "client");
         let mut codes = clients.filter_map(|it| Some(it.state.as_ref()?.terminated.as_ref()?.exit_code));
@@ -56,7 +58,7 @@ pub(crate) async fn from_15(world: &World) -> Result<()> {
     .await?;
     let parameters = LogParams { container: Some("client".to_owned()), ..LogParams::default() };
     let log = pods.logs(POD, &parameters).await.context("read what the commands printed")?;
-    // Any complaint of a command would add a line.
+    // Any warning of a command would add a line to the log.
     ensure!(
         code == 0 && log.lines().count() == 1 && log.contains("lines are equal"),
         "exit code {code}: {log}"
@@ -65,7 +67,7 @@ pub(crate) async fn from_15(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// A cluster with the database name and the locale of the old server.
+/// Returns the patch that gives the new cluster the database name and the locale of the old server.
 fn cluster_changes() -> Value {
     let mounted = json!([{"name": "locales", "mountPath": "/locales"}]);
     json!({"spec": {
@@ -73,7 +75,7 @@ fn cluster_changes() -> Value {
         "bootstrap": {"init": {"database": "shop", "owner": "shop", "locale": "en_US.utf8"}},
         "postgres": {"superuserLogin": "network"},
         "podTemplate": {"spec": {
-            "initContainers": [container("locales", 17, LOCALE, &json!([]), &mounted)],
+            "initContainers": [container("locales", 17, CREATE_LOCALE, &json!([]), &mounted)],
             "containers": [{
                 "name": names::CONTAINER,
                 "env": [{"name": "LOCPATH", "value": "/locales"}],
@@ -84,12 +86,12 @@ fn cluster_changes() -> Value {
     }})
 }
 
-/// A pod with the old server and the client.
+/// Returns a pod with the old server and the client.
 fn pod(cluster: &Cluster) -> Value {
     let page = PAGE.split("\n```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("\n```")?.0));
     let page: Vec<_> = page.collect();
-    // Results are discarded, errors are logged.
-    let script = format!("{BEFORE}\n{{\n{}\n}} > /dev/null\n{AFTER}", page.join("\n"));
+    // Discard the standard output of the page's commands, so that only their errors reach the log.
+    let script = format!("{LOAD_SOURCE}\n{{\n{}\n}} > /dev/null\n{COMPARE_DUMPS}", page.join("\n"));
     let locale = json!([{"name": "LOCPATH", "value": "/locales"}]);
     let secret = names::superuser_secret(&cluster.name);
     let client = json!([
@@ -105,17 +107,11 @@ fn pod(cluster: &Cluster) -> Value {
     ]);
     json!({
         "metadata": {"name": POD},
-        "spec": {
+        "spec": restricted_pod_spec(&json!({
             "restartPolicy": "Never",
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "securityContext": {
-                "runAsNonRoot": true, "runAsUser": 999, "runAsGroup": 999, "fsGroup": 999,
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
-            "initContainers": [container("locales", 15, LOCALE, &json!([]), &mounted)],
+            "initContainers": [container("locales", 15, CREATE_LOCALE, &json!([]), &mounted)],
             "containers": [
-                container("old", 15, OLD, &locale, &mounted),
+                container("old", 15, RUN_OLD_SERVER, &locale, &mounted),
                 container("client", 17, &script, &client, &mounted),
             ],
             "volumes": [
@@ -123,7 +119,7 @@ fn pod(cluster: &Cluster) -> Value {
                 {"name": "data", "emptyDir": {}},
                 {"name": "source", "configMap": {"name": POD}},
             ],
-        }
+        }))
     })
 }
 

@@ -6,44 +6,44 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::client::{Client, ClientOptions, gaps};
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::client::{ClientOptions, ClientPod, gaps};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::{self, Fault, exec};
 use crate::judge;
 use crate::scenarios::control::without_api;
 use crate::scenarios::databases;
-use crate::scenarios::failover::{self, HANG, leader_change, start_bystander, wait_for_next_epoch};
-use crate::snapshot::Member;
+use crate::scenarios::failover::{self, leader_change, start_bystander, wait_for_next_epoch};
+use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
 /// `maxLag` of the asynchronous example, in bytes.
 const MAX_LAG: i64 = 16 << 20;
 
 /// Fails if the schema rejects an example, or a Service name in the spec is ignored.
-pub(crate) async fn examples(world: &World) -> Result<()> {
+pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
     let mut files: Vec<String> = std::fs::read_dir(world.tree.join("examples"))
         .context("list the examples")?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<Result<_>>()?;
     files.sort();
-    // Other scenarios test the examples of resources within a cluster.
+    // Skip directories and the example of roles and databases, which other scenarios cover.
     files.retain(|file| Path::new(file).extension().is_some_and(|extension| extension == "yaml"));
     files.retain(|file| file != databases::EXAMPLE);
     ensure!(files.len() >= 5, "only {files:?}");
     for file in files {
         let namespace = world.namespace("example").await?;
         let cluster = Cluster::from_example(world, &namespace, &file, &json!({})).await?;
-        let instances = cluster.look(world).await?.cluster.map_or(3, |cluster| cluster.spec.instances);
+        let instances = cluster.snapshot(world).await?.cluster.map_or(3, |cluster| cluster.spec.instances);
         let instances = usize::try_from(instances).context("a number of instances")?;
-        cluster.whole(world, instances, FORM).await?;
+        cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
         let ready = cluster.applied.elapsed();
         let options = ClientOptions {
             read_host: (instances > 1).then(|| cluster.read_host()),
             ..ClientOptions::default()
         };
-        let client = Client::start(world, &cluster, &options).await?;
-        judge::wait_for_one_primary(world, &cluster, &client, instances, HEAL).await?;
+        let client = ClientPod::start(world, &cluster, &options).await?;
+        judge::wait_for_one_primary(world, &cluster, &client, instances, HEAL_TIMEOUT).await?;
         client.finish(world, &cluster).await?;
         world.say(format!("{file}: {instances} members after {:.1} s", ready.as_secs_f64()));
         world.remove_namespace(&namespace).await?;
@@ -51,23 +51,22 @@ pub(crate) async fn examples(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Fails if the primary waits for its only standby for ever, or a standby takes over after it was removed from the
-/// electorate.
-pub(crate) async fn two_instances(world: &World) -> Result<()> {
+/// Fails if the primary waits for its only standby for ever, or a standby takes over after it was removed
+/// from the electorate.
+pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("two").await?;
     let cluster = Cluster::from_example(world, &namespace, "two-instances.yaml", &json!({})).await?;
-    let before = cluster.whole(world, 2, FORM).await?;
+    let before = cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     let replica = before.standbys().next().context("there is no replica")?;
     let since = now();
     cluster.delete_pod(world, &replica.name, Some(0)).await?;
     client.wait_until_resumed(world, now()).await?;
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 2, HEAL).await?;
-    ensure!(after.leader() == before.leader(), "the primary changed: {before} became {after}");
-    let (text, longest) = gaps(&client.between(world, since, now()).await?);
-    world.say(format!("the standby lost: gap {text}"));
-    // `shrinkAfter` of the example, and the time to write the record.
-    report_duration(world, "longest gap", longest, Duration::from_secs(7), HANG)?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 2, HEAL_TIMEOUT).await?;
+    after.ensure_same_leader(&before)?;
+
+    // The target is the example's `shrinkAfter` plus the time to write the record.
+    client.report_gap(world, "gap after the loss of the standby", since, Duration::from_secs(7)).await?;
     client.finish(world, &cluster).await?;
 
     world.say("the primary lost:");
@@ -75,9 +74,10 @@ pub(crate) async fn two_instances(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if the primary stops at lease expiry although all peers confirm it, a failover precedes that expiry, a loss is
-/// not reported, or a switchover loses data or waits for an electorate, which this mode does not have.
-pub(crate) async fn asynchronous(world: &World) -> Result<()> {
+/// Fails if the primary stops when its lease expires although all peers confirm it, a failover happens before
+/// the lease expires, or a loss is not reported. Also fails if a switchover loses data or waits for an
+/// electorate, which this mode does not have.
+pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
     world.say("the primary deleted gracefully: nothing may be lost");
@@ -89,7 +89,7 @@ pub(crate) async fn asynchronous(world: &World) -> Result<()> {
     without_api(world, &cluster, Duration::from_secs(30)).await?;
 
     world.say("the primary's node without power: the last commits may be lost");
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     let since = now();
     Fault::NodePower.inject(world, &cluster, before.leader_pod()?).await?;
@@ -97,60 +97,54 @@ pub(crate) async fn asynchronous(world: &World) -> Result<()> {
     client.wait_until_resumed(world, now()).await?;
     let (text, longest) = gaps(&client.between(world, since, now()).await?);
     world.say(format!("gap: {text}"));
-    faults::mend(world).await?;
+    faults::end_all(world).await?;
     // The lease of at least 15 s must expire first.
-    report_duration(world, "longest gap", longest, Duration::from_secs(25), HANG)?;
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
+    report_duration(world, "longest gap", longest, Duration::from_secs(25), HANG_LIMIT)?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     let (found, lost) = client.finish_counting(world, &cluster).await?;
-    let (failover, _) = wait::until("the loss is told in status.lastFailover", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        let told = seen.cluster.and_then(|cluster| cluster.status?.last_failover);
-        Ok(match told {
-            Some(told) if Some(told.to.as_str()) == after.leader() && told.lost_bytes.is_some() => Ok(told),
+    let failover = wait::until("the loss is reported in status.lastFailover", HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
+        Ok(match seen.status().and_then(|status| status.last_failover.clone()) {
+            Some(it) if Some(it.to.as_str()) == after.leader() && it.lost_bytes.is_some() => Ok(it),
             other => Err(format!("{other:?}")),
         })
     })
     .await?;
     let bytes = failover.lost_bytes.unwrap_or(i64::MAX);
-    world.say(format!("{found} acknowledged rows found, {lost} lost; told: {bytes} bytes"));
+    world.say(format!("{found} acknowledged rows found, {lost} lost; reported: {bytes} bytes"));
     ensure!(bytes <= MAX_LAG, "{bytes} bytes are more than maxLag");
     ensure!(lost == 0 || bytes > 0, "{lost} rows were lost, and status says none: {failover:?}");
     world.remove_namespace(&namespace).await
 }
 
-async fn change_pod_template(world: &World, cluster: &Cluster) -> Result<()> {
-    let before = cluster.whole(world, 3, FORM).await?;
+async fn change_pod_template(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, cluster, &before).await?;
     let since = now();
     let template = json!({"metadata": {"annotations": {"example.org/rolled": "yes"}}});
     cluster.patch(world, &json!({"spec": {"podTemplate": template}})).await?;
-    wait::until("every member has a new pod", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        let new = |member: &Member| before.members.iter().all(|old| old.uid != member.uid);
-        let replaced = seen.members.iter().filter(|member| new(member) && member.ready).count();
-        wait::when(replaced == 3, || seen.to_string())
-    })
-    .await?;
-    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL).await?;
-    let (text, longest) = gaps(&client.between(world, since, now()).await?);
-    world.say(format!("gap: {text}"));
-    report_duration(world, "longest gap", longest, Duration::from_secs(3), HANG)?;
+    let is_new = |member: &MemberPod| before.members.iter().all(|old| old.uid != member.uid);
+    let is_replaced =
+        |seen: &ClusterSnapshot| seen.members.iter().filter(|it| is_new(it) && it.ready).count() == 3;
+    cluster.wait_until(world, "every member has a new pod", HEAL_TIMEOUT, is_replaced).await?;
+    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
+    client.report_gap(world, "gap", since, Duration::from_secs(3)).await?;
     world.say(leader_change(&before, &after));
-    client.finish(world, cluster).await.map(drop)
+    client.finish(world, cluster).await
 }
 
-/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable by only one
-/// user, or if initdb, psql or a clone runs without the generated passwd file (P26).
-pub(crate) async fn arbitrary_user(world: &World) -> Result<()> {
+/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable by
+/// only one user, or if initdb, psql or a clone runs without the generated passwd file (P26).
+pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("user").await?;
     let user = 1_000_650_000;
     let change = json!({"spec": {
         "instances": 2,
         "securityContext": {"runAsUser": user, "runAsGroup": user, "fsGroup": user},
     }});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    let seen = cluster.whole(world, 2, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    let seen = cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     for member in &seen.members {
         let id = exec(world, &namespace, &member.name, &["id", "-u"]).await?;
         ensure!(id.trim() == user.to_string(), "{} runs as {id}", member.name);
@@ -159,13 +153,14 @@ pub(crate) async fn arbitrary_user(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if a setting exists in only one major, a tool of another major runs, or a rewind trusts 15's control file.
-pub(crate) async fn majors(world: &World) -> Result<()> {
+/// Fails if a setting exists in only one major, a tool of another major runs, or a rewind trusts 15's control
+/// file.
+pub(crate) async fn majors(world: &E2eWorld) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;
         let change = json!({"spec": {"version": major}});
-        let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-        let seen = cluster.whole(world, 3, FORM).await?;
+        let cluster = Cluster::minimal(world, &namespace, &change).await?;
+        let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
         let formed = cluster.applied.elapsed();
         let client = start_bystander(world, &cluster, &seen).await?;
         let answer = client.ask(world, &cluster.write_host()).await?;

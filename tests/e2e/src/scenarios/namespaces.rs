@@ -9,56 +9,59 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, ListParams};
 use serde_json::json;
 
-use super::chart::Release;
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use super::chart::HelmRelease;
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, report_duration};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Deletes a namespace under an operator for all namespaces, and one under an operator whose Role is deleted with it.
-pub(crate) async fn delete_with_cluster(world: &World) -> Result<()> {
+/// Deletes a namespace under an operator for all namespaces, and one under an operator whose Role is deleted
+/// with it.
+pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     form_and_delete(world, &world.namespace("deleted").await?).await?;
-    let (release, namespace) = (Release::read(world).await?, world.namespace("deleted").await?);
+    let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("deleted").await?);
     release.install(world, &world.tree, &json!({"watchNamespaces": [namespace]})).await?;
     let outcome = form_and_delete(world, &namespace).await.and(install_second(world).await);
     release.restore(world).await?;
     outcome
 }
 
-/// Helm refuses a release whose cluster-wide objects have the names of another one's.
-async fn install_second(world: &World) -> Result<()> {
+/// Installs a second release as a dry run. Helm would refuse it if its cluster-wide objects had the same
+/// names as those of the first.
+async fn install_second(world: &E2eWorld) -> Result<()> {
     let chart = world.tree.join("charts/matriarch-operator").display().to_string();
     let values = "--set=matriarch-crds.enabled=false,watchNamespaces={default}";
     world.rig(&["helm", "install", "matriarch", &chart, "--dry-run=server", values]).await.map(drop)
 }
 
-async fn form_and_delete(world: &World, namespace: &str) -> Result<()> {
-    // The hook stands for a large database, which stops slowly.
+async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
+    // The hook simulates a large database, which stops slowly.
     let slow = json!({"name": "postgres", "lifecycle": {"preStop": {"exec": {"command": ["sleep", "20"]}}}});
     let change =
         json!({"spec": {"deletionPolicy": "Delete", "podTemplate": {"spec": {"containers": [slow]}}}});
-    Cluster::from_example(world, namespace, "minimal.yaml", &change).await?.whole(world, 3, FORM).await?;
+    Cluster::minimal(world, namespace, &change).await?.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let all = Api::<Namespace>::all(world.client.clone());
     all.delete(namespace, &DeleteParams::default()).await?;
-    let ((), took) = wait::until("the namespace is gone", HEAL, async || {
+    let ((), took) = wait::timed("the namespace is gone", HEAL_TIMEOUT, async || {
         Ok(all.get_opt(namespace).await?.map_or(Ok(()), |there| Err(format!("{:?}", there.status))))
     })
     .await?;
-    report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL)
+    report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL_TIMEOUT)
 }
 
-/// Reports how long the last of 40 new clusters waits for its first status, and for the verdict on its spec.
-pub(crate) async fn create_many(world: &World) -> Result<()> {
+/// Reports how long the last of 40 new clusters waits for its first status, and for its condition
+/// `SpecValid`.
+pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     const CLUSTERS: usize = 40;
     let namespace = world.namespace("many").await?;
     let began = std::time::Instant::now();
     let create = async |number| {
         let spec = json!({"instances": 1, "resources": {"requests": {"cpu": "10m", "memory": "256Mi"}}});
         let change = json!({"metadata": {"name": format!("pg{number}")}, "spec": spec});
-        Cluster::from_example(world, &namespace, "minimal.yaml", &change).await
+        Cluster::minimal(world, &namespace, &change).await
     };
     try_join_all((0..CLUSTERS).map(create)).await?;
     for (type_, target) in [("Ready", 5), ("SpecValid", 120)] {
-        wait::until("every cluster has the condition", FORM, async || {
+        wait::until("every cluster has the condition", FORM_TIMEOUT, async || {
             let all = world.api::<PostgresCluster>(&namespace).list(&ListParams::default()).await?;
             let conditions = all.into_iter().filter_map(|it| it.status).flat_map(|status| status.conditions);
             let count = conditions.filter(|condition| condition.type_ == type_).count();
@@ -66,7 +69,7 @@ pub(crate) async fn create_many(world: &World) -> Result<()> {
         })
         .await?;
         let what = format!("all have a condition {type_}");
-        report_duration(world, &what, began.elapsed(), Duration::from_secs(target), FORM)?;
+        report_duration(world, &what, began.elapsed(), Duration::from_secs(target), FORM_TIMEOUT)?;
     }
     world.remove_namespace(&namespace).await
 }

@@ -11,27 +11,29 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use kube::api::DeleteParams;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::client::gaps;
-use crate::cluster::{Cluster, FORM, HEAL, report_duration};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, report_duration};
 use crate::faults::Fault;
 use crate::judge;
-use crate::scenarios::failover::{HANG, start_bystander, wait_for_next_epoch};
+use crate::scenarios::failover::{start_bystander, wait_for_next_epoch};
+use crate::snapshot::MemberPod;
 use crate::wait;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
 /// How long the scenario waits for a change that must not happen.
-const NOTHING_HAPPENS: Duration = Duration::from_secs(6);
+const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
-/// Fails if the operator does not watch a kind, only a failover recreates an EndpointSlice, or a CA or password is
-/// replaced while members still use it.
-pub(crate) async fn come_back(world: &World) -> Result<()> {
+/// Fails if the operator does not watch a kind, only a failover recreates an EndpointSlice, or a CA or
+/// password is replaced while members still use it.
+pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     let since = now();
     let name = cluster.name.as_str();
@@ -48,12 +50,11 @@ pub(crate) async fn come_back(world: &World) -> Result<()> {
     for service in [names::read_service(name), names::write_service(name)] {
         delete_and_wait::<EndpointSlice>(world, &cluster, &names::endpoint_slice(&service, "ipv4")).await?;
     }
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
-    ensure!(after.leader() == before.leader(), "the primary changed: {before} became {after}");
-    let (text, longest) = gaps(&client.between(world, since, now()).await?);
-    world.say(format!("gap while all of them were deleted: {text}"));
-    // The Service has a new address, and the DNS server of the cluster keeps the old one for 30 s.
-    report_duration(world, "longest gap", longest, Duration::from_secs(32), HANG)?;
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    after.ensure_same_leader(&before)?;
+
+    // The recreated Service has a new address, and the cluster's DNS server caches the old one for 30 s.
+    client.report_gap(world, "gap while all of them were deleted", since, Duration::from_secs(32)).await?;
     client.finish(world, &cluster).await?;
 
     // The old password is gone: new clients log in with the one in the new Secret.
@@ -63,35 +64,24 @@ pub(crate) async fn come_back(world: &World) -> Result<()> {
     // The pods are deleted together with the StatefulSet; their data must survive.
     let since = now();
     delete_and_wait::<StatefulSet>(world, &cluster, &names::stateful_set(name)).await?;
-    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
-    ensure!(
-        after
-            .members
-            .iter()
-            .all(|member| before.member(&member.name).is_some_and(|old| old.uid != member.uid)),
-        "the pods of the old StatefulSet stayed: {after}"
-    );
+    let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    let is_new = |member: &MemberPod| before.member(&member.name).is_some_and(|old| old.uid != member.uid);
+    ensure!(after.members.iter().all(is_new), "the pods of the old StatefulSet stayed: {after}");
     client.wait_until_resumed(world, now()).await?;
     let (text, longest) = gaps(&client.between(world, since, now()).await?);
     world.say(format!("gap while the StatefulSet and all pods were gone: {text}"));
     report_duration(world, "longest gap", longest, Duration::from_secs(30), Duration::from_secs(120))?;
-    client.finish(world, &cluster).await?;
-    Ok(())
+    client.finish(world, &cluster).await
 }
 
 /// Fails if the operator writes while the cluster is paused, or an election depends on the operator.
-pub(crate) async fn paused(world: &World) -> Result<()> {
+pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     cluster.patch(world, &json!({"spec": {"paused": true}})).await?;
-    wait::until("the pause is told", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        let told = seen.condition(conditions::types::PROGRESSING);
-        let paused = told.as_ref().is_some_and(|(_, reason, _)| reason == conditions::reasons::PAUSED);
-        wait::when(paused, || format!("{told:?}"))
-    })
-    .await?;
+    let is_paused = |it: &Condition| it.reason == conditions::reasons::PAUSED;
+    cluster.wait_for_condition(world, conditions::types::PROGRESSING, is_paused).await?;
     let budget = names::disruption_budget(&cluster.name);
     let budgets = world.api::<PodDisruptionBudget>(&cluster.namespace);
     budgets.delete(&budget, &DeleteParams::default()).await?;
@@ -99,24 +89,21 @@ pub(crate) async fn paused(world: &World) -> Result<()> {
     Fault::Postmaster.inject(world, &cluster, before.leader_pod()?).await?;
     wait_for_next_epoch(world, &cluster, &before).await?;
     client.wait_until_resumed(world, now()).await?;
-    let (text, longest) = gaps(&client.between(world, since, now()).await?);
-    world.say(format!("paused, postmaster killed: gap {text}"));
-    report_duration(world, "longest gap", longest, Duration::from_secs(3), HANG)?;
-    // The scenario waits for a change that must not happen.
-    tokio::time::sleep(NOTHING_HAPPENS).await;
+    client.report_gap(world, "gap of a failover while paused", since, Duration::from_secs(3)).await?;
+    // Give the operator time to recreate the object, which it must not do.
+    tokio::time::sleep(OBSERVATION_TIME).await;
     ensure!(budgets.get_opt(&budget).await?.is_none(), "a paused cluster's {budget} came back");
     cluster.patch(world, &json!({"spec": {"paused": false}})).await?;
-    wait::until("the deleted object comes back after the pause", HEAL, async || {
+    wait::until("the deleted object comes back after the pause", HEAL_TIMEOUT, async || {
         wait::when(budgets.get_opt(&budget).await?.is_some(), || format!("no {budget}"))
     })
     .await?;
-    judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL).await?;
-    client.finish(world, &cluster).await?;
-    Ok(())
+    judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
+    client.finish(world, &cluster).await
 }
 
 /// Deletes an object and waits for a new one with the same name.
-async fn delete_and_wait<K>(world: &World, cluster: &Cluster, name: &str) -> Result<()>
+async fn delete_and_wait<K>(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<()>
 where
     K: kube::Resource<Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
     K::DynamicType: Default,
@@ -125,7 +112,7 @@ where
     let objects = world.api::<K>(&cluster.namespace);
     let old = objects.get(name).await.with_context(|| format!("get {kind} {name}"))?.uid();
     objects.delete(name, &DeleteParams::default()).await.with_context(|| format!("delete {kind} {name}"))?;
-    let ((), took) = wait::until(&format!("{kind} {name} is there again"), HEAL, async || {
+    let ((), took) = wait::timed(&format!("{kind} {name} is there again"), HEAL_TIMEOUT, async || {
         let found = objects.get_opt(name).await?;
         let back =
             found.as_ref().is_some_and(|new| new.uid() != old && new.meta().deletion_timestamp.is_none());

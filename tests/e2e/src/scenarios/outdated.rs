@@ -1,70 +1,73 @@
-//! What members keep for each other: WAL for one that is away, and dead rows for queries on standbys.
+//! Checks the limits of what members retain for each other: WAL for a removed member, and dead rows for
+//! queries on standbys.
 
 use anyhow::{Result, ensure};
 use api::names;
 use serde_json::json;
 
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::Fault;
 use crate::scenarios::failover::run_fault_on;
 use crate::steps::{sql, sql_on};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Rows of a table that is written while the member is away.
+/// The number of rows that are written while the member is removed.
 const ROWS: &str = "100000";
-/// Switches segments until the first ones are removed.
-const OTHER_WAL: &str = "do $$ begin for i in 1..40 loop perform pg_logical_emit_message(false, '', ''), \
-                         pg_switch_wal(); end loop; end $$";
+/// Switches WAL segments often enough that the next checkpoints remove the oldest ones.
+const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
+    perform pg_logical_emit_message(false, '', ''), pg_switch_wal(); end loop; end $$";
 
-/// Removes a member and adds it again: it must not be ready before it has the rows that were written meanwhile, so it
-/// is cloned.
+/// Removes a member, and adds it again after the leader has removed the WAL that it needs. The member must be
+/// cloned, and must not be ready before it has the new rows.
 ///
-/// Turned red by: a readiness that asks only whether PostgreSQL answers; a standby that asks for removed WAL for ever.
-pub(crate) async fn scaled_again(world: &World) -> Result<()> {
+/// This scenario fails if readiness only checks that PostgreSQL answers, or a standby keeps asking for
+/// removed WAL.
+pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});
     let change = json!({"spec": {"instances": 2, "postgres": {"parameters": parameters}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    cluster.whole(world, 2, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     cluster.patch(world, &json!({"spec": {"instances": 1}})).await?;
-    let alone = cluster.whole(world, 1, HEAL).await?;
+    let alone = cluster.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     let leader = alone.leader_pod()?.name.clone();
     let table = format!("create table written as select generate_series(1, {ROWS}) as i");
-    for statement in [table.as_str(), OTHER_WAL, "checkpoint", OTHER_WAL, "checkpoint"] {
+    for statement in [table.as_str(), SWITCH_SEGMENTS, "checkpoint", SWITCH_SEGMENTS, "checkpoint"] {
         sql_on(world, &cluster, &leader, statement).await?;
     }
     cluster.patch(world, &json!({"spec": {"instances": 2}})).await?;
 
     let back = names::pod(&cluster.name, 1);
-    let (told, _) = wait::until("the member that was away is ready", HEAL, async || {
-        let seen = cluster.look(world).await?;
+    let count = wait::until("the member that was away is ready", HEAL_TIMEOUT, async || {
+        let seen = cluster.snapshot(world).await?;
         if !seen.member(&back).is_some_and(|member| member.ready) {
             return Ok(Err(format!("{seen}, {:?}", seen.condition("Degraded"))));
         }
         Ok(Ok(sql_on(world, &cluster, &back, "select count(*) from written").await))
     })
     .await?;
-    let rows = told?;
+    let rows = count?;
     ensure!(rows == ROWS, "{back} was ready with {rows:?} of {ROWS} rows");
-    cluster.whole(world, 2, HEAL).await?;
+    cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
     world.remove_namespace(&namespace).await
 }
 
-/// Turned red by: slots on a former leader that keep an old `xmin`, which its feedback passes to the new leader.
-pub(crate) async fn vacuum_after_switchover(world: &World) -> Result<()> {
+/// This scenario fails if slots on a former leader keep an old `xmin`, which its feedback passes to the new
+/// leader.
+pub(crate) async fn vacuum_after_switchover(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("vacuum").await?;
     let change = json!({"spec": {"postgres": {"parameters": {"hot_standby_feedback": "on"}}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    cluster.whole(world, 3, FORM).await?;
-    wait::until("the slots have an xmin", HEAL, async || {
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    wait::until("the slots have an xmin", HEAL_TIMEOUT, async || {
         let slots = sql(world, &cluster, "SELECT count(xmin) FROM pg_replication_slots").await?;
         wait::when(slots == "2", || slots.clone())
     })
     .await?;
     run_fault_on(world, &cluster, Fault::Delete, 3).await?;
     sql(world, &cluster, "CREATE TABLE dead AS SELECT generate_series(1, 1000); DELETE FROM dead").await?;
-    wait::until("VACUUM removes the dead rows", HEAL, async || {
+    wait::until("VACUUM removes the dead rows", HEAL_TIMEOUT, async || {
         sql(world, &cluster, "VACUUM dead").await?;
         let size = sql(world, &cluster, "SELECT pg_relation_size('dead')").await?;
         wait::when(size == "0", || format!("{size} bytes"))

@@ -1,55 +1,54 @@
-//! A cluster without load uses little memory and writes nothing to the API server but renewals of its lease.
+//! An idle cluster uses little memory, and writes nothing to the API server except Lease renewals.
 //!
-//! Fails if an unchanged status or EndpointSlice is rewritten, the operator reconciles in a loop on its own writes, or
-//! an agent uses too much memory.
+//! Fails if an unchanged status or EndpointSlice is rewritten, the operator reconciles in a loop on its own
+//! writes, or an agent uses too much memory.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::cluster::FORM;
+use crate::cluster::FORM_TIMEOUT;
 use crate::wait;
-use crate::world::{World, show};
+use crate::world::{E2eWorld, kib_to_mib, rig_directory, show};
 
-/// The service accounts of the namespace in which the rig has the operator.
-const OPERATORS: &str = "system:serviceaccount:matriarch:";
+/// Matches the service accounts of the namespace in which the rig installs the operator.
+const OPERATOR_USER_PREFIX: &str = "system:serviceaccount:matriarch:";
 /// After this time without a write a cluster is at rest.
-const SETTLED: Duration = Duration::from_secs(5);
+const QUIET_TIME: Duration = Duration::from_secs(5);
 const MINUTE: Duration = Duration::from_secs(60);
-/// One renewal every 10 s for each cluster, and one spare.
-const RENEWALS: u32 = 7;
-/// How often the operator may write its Lease in a minute: it renews every 5 s, and some are spare.
-const OPERATOR_RENEWALS: u32 = 20;
-/// Limit for the resident memory of an agent with its supervisor, in KiB.
-const AGENT: u64 = 25 << 10;
-/// Limit for the resident memory of an operator, in KiB.
-const OPERATOR: u64 = 60 << 10;
+/// The leader renews the cluster's Lease every 10 s. This limit per minute allows one extra renewal.
+const MAX_MEMBER_RENEWALS: u32 = 7;
+/// The operator renews its own Lease every 5 s. This limit per minute allows a few extra renewals.
+const MAX_OPERATOR_RENEWALS: u32 = 20;
+/// The limit for the resident memory of an agent together with its supervisor.
+const AGENT_LIMIT_KIB: u64 = 25 << 10;
+const OPERATOR_LIMIT_KIB: u64 = 60 << 10;
 
-pub(crate) async fn at_rest(world: &World) -> Result<()> {
+pub(crate) async fn at_rest(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    cluster.whole(world, 3, FORM).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let members = format!("system:serviceaccount:{}:", cluster.namespace);
-    let users = [members.as_str(), OPERATORS];
+    let audit_log = rig_directory()?.join("state/log/audit.log");
+    let users = [members.as_str(), OPERATOR_USER_PREFIX];
     // Wait until the writes from creating the cluster have ended.
-    wait::until("five seconds without a write but renewals", FORM, async || {
+    wait::until("five seconds without a write but renewals", FORM_TIMEOUT, async || {
         let now = Timestamp::now();
-        let mut others = requests(&audit_log()?, now.checked_sub(SETTLED)?, now, &users)?;
+        let mut others = requests(&audit_log, now.checked_sub(QUIET_TIME)?, now, &users)?;
         others.retain(|request, _| request.writes() && !request.object.starts_with("leases/"));
         wait::when(others.is_empty(), || show(&others))
     })
     .await?;
     let from = Timestamp::now();
-    // This minute is measured.
     tokio::time::sleep(MINUTE).await;
     let to = Timestamp::now();
-    cluster.whole(world, 3, FORM).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
 
-    let requests = requests(&audit_log()?, from, to, &users)?;
+    let requests = requests(&audit_log, from, to, &users)?;
     let (mut by_members, mut renewals) = (0, 0);
     for (request, count) in &requests {
         world.say(format!("in a minute: {count} × {request}"));
@@ -57,7 +56,7 @@ pub(crate) async fn at_rest(world: &World) -> Result<()> {
             by_members += count;
             if request.writes() {
                 ensure!(request.object == "leases/pg", "a member at rest writes: {request}");
-                ensure!(*count <= RENEWALS, "{count} renewals in a minute");
+                ensure!(*count <= MAX_MEMBER_RENEWALS, "{count} renewals in a minute");
             }
         } else if request.writes() {
             ensure!(request.object.starts_with("leases/"), "the operator at rest writes: {request}");
@@ -65,61 +64,49 @@ pub(crate) async fn at_rest(world: &World) -> Result<()> {
         }
     }
     world.say(format!("in a minute: {by_members} requests by the three members, reads included"));
-    ensure!(renewals <= OPERATOR_RENEWALS, "the operator wrote its Lease {renewals} times in a minute");
+    ensure!(renewals <= MAX_OPERATOR_RENEWALS, "the operator wrote its Lease {renewals} times in a minute");
 
     let agents = resident_memory("matriarch-agent", Some(&cluster.namespace))?;
     ensure!(agents.len() == 3, "{} pods with an agent on this machine", agents.len());
     for (pod, kib) in agents {
-        world.say(format!("{pod}: agent and supervisor {:.1} MiB", mib(kib)));
-        ensure!(kib <= AGENT, "{pod}: {kib} KiB resident");
+        world.say(format!("{pod}: agent and supervisor {:.1} MiB", kib_to_mib(kib)));
+        ensure!(kib <= AGENT_LIMIT_KIB, "{pod}: {kib} KiB resident");
     }
     let operators = resident_memory("matriarch-operator", None)?;
     ensure!(!operators.is_empty(), "no process of the operator on this machine");
     for (pod, kib) in operators {
-        world.say(format!("{pod}: {:.1} MiB", mib(kib)));
-        ensure!(kib <= OPERATOR, "{pod}: {kib} KiB resident");
+        world.say(format!("{pod}: {:.1} MiB", kib_to_mib(kib)));
+        ensure!(kib <= OPERATOR_LIMIT_KIB, "{pod}: {kib} KiB resident");
     }
     Ok(())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for people")]
-fn mib(kib: u64) -> f64 {
-    kib as f64 / 1024.0
-}
-
-/// The rig's audit log.
-fn audit_log() -> Result<PathBuf> {
-    let cache = match std::env::var_os("MATRIARCH_CACHE") {
-        Some(cache) => PathBuf::from(cache),
-        None => PathBuf::from(std::env::var_os("HOME").context("neither MATRIARCH_CACHE nor HOME is set")?)
-            .join(".cache/matriarch"),
-    };
-    let rig = std::env::var("MATRIARCH_RIG").unwrap_or_else(|_| "rig".to_owned());
-    Ok(cache.join(rig).join("state/log/audit.log"))
-}
-
-/// A request to the API server.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Request {
+struct AuditedRequest {
     user: String,
     verb: String,
     object: String,
 }
 
-impl Request {
+impl AuditedRequest {
     fn writes(&self) -> bool {
         matches!(self.verb.as_str(), "create" | "update" | "patch" | "delete" | "deletecollection")
     }
 }
 
-impl fmt::Display for Request {
+impl fmt::Display for AuditedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.user, self.verb, self.object)
     }
 }
 
-/// Counts the requests of these users that ended in this interval.
-fn requests(log: &Path, from: Timestamp, to: Timestamp, users: &[&str]) -> Result<BTreeMap<Request, u32>> {
+/// Counts the requests of these users in the audit log that ended in this interval.
+fn requests(
+    log: &Path,
+    from: Timestamp,
+    to: Timestamp,
+    users: &[&str],
+) -> Result<BTreeMap<AuditedRequest, u32>> {
     let text = std::fs::read_to_string(log).with_context(|| format!("read {}", log.display()))?;
     let mut found = BTreeMap::new();
     for line in text.lines() {
@@ -131,7 +118,7 @@ fn requests(log: &Path, from: Timestamp, to: Timestamp, users: &[&str]) -> Resul
         // The log has two entries for a watch: one for its start, one for its end.
         let over = field("/stage") != "ResponseStarted";
         if over && at >= from && at <= to && users.iter().any(|known| user.starts_with(known)) {
-            let request = Request {
+            let request = AuditedRequest {
                 user: user.to_owned(),
                 verb: field("/verb").to_owned(),
                 object: format!("{}/{}", field("/objectRef/resource"), field("/objectRef/name")),
@@ -142,7 +129,7 @@ fn requests(log: &Path, from: Timestamp, to: Timestamp, users: &[&str]) -> Resul
     Ok(found)
 }
 
-/// Sums up the resident memory of the processes of a program by pod, in KiB; of one namespace or of all.
+/// Sums the resident memory of a program's processes by pod, in KiB, optionally within one namespace.
 fn resident_memory(program: &str, namespace: Option<&str>) -> Result<BTreeMap<String, u64>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").context("read /proc")? {

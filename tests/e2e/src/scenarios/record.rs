@@ -1,9 +1,10 @@
-//! The Lease with the record is deleted: writes go on, and the record is restored.
+//! The Lease with the record is deleted: writes continue, and the record is restored.
 //!
-//! Turned red when the restored record lacks a member, a new record replaces the old one, the primary steps down, or members
-//! reject a record that the agent's `record` command printed as tampered with.
+//! These scenarios fail if the restored record lacks a member, a new record replaces the old one, or the
+//! primary steps down. They also fail if members treat the output of the agent's `record` command as tampered
+//! with.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::names::{labels, paths};
@@ -12,25 +13,24 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 
-use crate::client::{Client, gaps, list};
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::client::{ClientPod, gaps, list};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::{Fault, exec};
 use crate::judge;
 use crate::scenarios::{control, failover};
-use crate::snapshot::Snapshot;
-use crate::wait;
-use crate::world::{World, now};
+use crate::snapshot::ClusterSnapshot;
+use crate::world::{E2eWorld, now};
 
-/// How long the record stays deleted while the operator is down. This is long enough for the members to notice the
-/// loss, and none of them may restore the record.
-const LOST: Duration = Duration::from_secs(8);
+/// How long the record stays deleted while the operator is down. This is long enough for the members to
+/// notice the loss, and none of them may restore the record.
+const DELETED_DURATION: Duration = Duration::from_secs(8);
 /// Writes must not be affected, so a longer gap is an error.
-const GAP: Duration = Duration::from_secs(5);
+const MAX_GAP: Duration = Duration::from_secs(5);
 
 /// The operator restores the record from the copies of the members.
-pub(crate) async fn deleted(world: &World) -> Result<()> {
+pub(crate) async fn deleted(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = failover::start_bystander(world, &cluster, &before).await?;
     let since = now();
     Fault::RecordDeleted.inject(world, &cluster, before.leader_pod()?).await?;
@@ -38,9 +38,9 @@ pub(crate) async fn deleted(world: &World) -> Result<()> {
 }
 
 /// Without an operator a user restores the record as the manual describes.
-pub(crate) async fn restored_by_hand(world: &World) -> Result<()> {
+pub(crate) async fn restored_by_hand(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = failover::start_bystander(world, &cluster, &before).await?;
     let operator = control::find_operator(world).await?;
     let replicas = operator.spec.replicas.unwrap_or(2);
@@ -48,10 +48,9 @@ pub(crate) async fn restored_by_hand(world: &World) -> Result<()> {
     let since = now();
     let restored = async {
         Fault::RecordDeleted.inject(world, &cluster, before.leader_pod()?).await?;
-        // The fault lasts this long.
-        tokio::time::sleep(LOST).await;
-        let during = cluster.look(world).await?;
-        ensure!(during.record.is_none(), "somebody made a record without the operator: {during}");
+        tokio::time::sleep(DELETED_DURATION).await;
+        let during = cluster.snapshot(world).await?;
+        ensure!(during.record.is_none(), "a record was created without the operator: {during}");
         restore(world, &cluster, &before).await
     }
     .await;
@@ -61,7 +60,7 @@ pub(crate) async fn restored_by_hand(world: &World) -> Result<()> {
 }
 
 /// Creates the Lease from the newest copy that a member has.
-async fn restore(world: &World, cluster: &Cluster, before: &Snapshot) -> Result<()> {
+async fn restore(world: &E2eWorld, cluster: &Cluster, before: &ClusterSnapshot) -> Result<()> {
     let mut newest: Option<(Record, Lease)> = None;
     for member in &before.members {
         let pod = &member.name;
@@ -82,28 +81,20 @@ async fn restore(world: &World, cluster: &Cluster, before: &Snapshot) -> Result<
 
 /// Checks that the Lease is back with the same primary and epoch, and that writes went on.
 async fn ensure_undisturbed(
-    world: &World,
+    world: &E2eWorld,
     cluster: &Cluster,
-    client: Client,
-    before: &Snapshot,
+    client: ClientPod,
+    before: &ClusterSnapshot,
     since: u64,
 ) -> Result<()> {
-    let ((), took) = wait::until("the record is back", HEAL, async || {
-        let seen = cluster.look(world).await?;
-        wait::when(seen.record.is_some(), || seen.to_string())
-    })
-    .await?;
-    world.say(format!("the record was back within {:.1} s", took.as_secs_f64()));
-    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL).await?;
-    let epoch = |seen: &Snapshot| seen.record.as_ref().map(|record| record.epoch);
-    ensure!(
-        after.leader() == before.leader() && epoch(&after) == epoch(before),
-        "the roles changed: {before} became {after}"
-    );
+    let start = Instant::now();
+    cluster.wait_until(world, "the record is back", HEAL_TIMEOUT, |seen| seen.record.is_some()).await?;
+    world.say(format!("the record was back within {:.1} s", start.elapsed().as_secs_f64()));
+    let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
+    after.ensure_no_failover_since(before)?;
     let logs = client.between(world, since, now()).await?;
     let (text, longest) = gaps(&logs);
     world.say(format!("longest gap meanwhile: {text}"));
-    ensure!(longest < GAP, "writes stopped for {longest:?}: {}", list(&logs));
-    client.finish(world, cluster).await?;
-    Ok(())
+    ensure!(longest < MAX_GAP, "writes stopped for {longest:?}: {}", list(&logs));
+    client.finish(world, cluster).await
 }

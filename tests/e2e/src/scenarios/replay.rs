@@ -5,24 +5,24 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::cluster::{Cluster, FORM};
+use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::faults::{Fault, exec};
 use crate::scenarios::failover;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// The agents' decision log, on a world-writable volume of the pod.
 const LOG: &str = "/tmp/decisions.jsonl";
 
 /// Causes two failovers, then replays every member's log.
-pub(crate) async fn decisions(world: &World) -> Result<()> {
+pub(crate) async fn decisions(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("replay").await?;
     let container = json!({"name": "postgres", "env": [{"name": "MATRIARCH_DECISION_LOG", "value": LOG}]});
     let change = json!({"spec": {"podTemplate": {"spec": {"containers": [container]}}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    cluster.whole(world, 3, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await?;
     failover::run_fault_on(world, &cluster, Fault::Postmaster, 3).await?;
-    for member in cluster.look(world).await?.members {
+    for member in cluster.snapshot(world).await?.members {
         let text = exec(world, &namespace, &member.name, &["cat", LOG]).await?;
         // The last line may be half written.
         let whole = text.rfind('\n').map_or("", |end| text.get(..=end).unwrap_or_default());

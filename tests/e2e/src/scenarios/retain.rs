@@ -1,4 +1,4 @@
-//! K15: a cluster that is deleted with `Retain` and made again is the same database.
+//! A cluster that is deleted with `Retain` and created again is the same database (K15).
 
 use std::time::Duration;
 
@@ -8,24 +8,24 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use serde_json::json;
 
-use crate::client::{Client, ClientOptions};
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::client::{ClientOptions, ClientPod};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::scenarios::failover::make_leader;
-use crate::snapshot::Snapshot;
-use crate::{judge, world::World};
+use crate::snapshot::ClusterSnapshot;
+use crate::{judge, world::E2eWorld};
 
-/// Turned red by: an owner reference on the Lease or a kept Secret, initdb where claims hold data, a first member that is
-/// taken for the newest.
-pub(crate) async fn adopted(world: &World) -> Result<()> {
+/// This scenario fails if the Lease or a retained Secret has an owner reference, initdb runs although the
+/// claims hold data, or the first member is assumed to have the newest data.
+pub(crate) async fn adopted(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("retain").await?;
-    // The preference makes the third member the likely successor; that it leads is checked, not assumed.
+    // The priority makes the third member the likely successor. `make_leader` checks that it really leads.
     let third = names::pod("pg", 2);
     let change = json!({"spec": {"failover": {"priorities": {&third: 10}}}});
-    let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    cluster.whole(world, 3, FORM).await?;
+    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     make_leader(world, &cluster, &third, 3).await?;
-    let before = cluster.whole(world, 3, HEAL).await?;
-    let client = Client::start(world, &cluster, &ClientOptions::default()).await?;
+    let before = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
+    let client = ClientPod::start(world, &cluster, &ClientOptions::default()).await?;
     client.stop(world).await?;
     let kept = passwords(world, &cluster).await?;
 
@@ -39,20 +39,21 @@ pub(crate) async fn adopted(world: &World) -> Result<()> {
     let lease = world.api::<Lease>(&namespace).get_opt(&names::lease(&cluster.name)).await?;
     ensure!(lease.is_some(), "the record is gone");
 
-    let again = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    let after = again.whole(world, 3, FORM).await?;
-    let identifier = |seen: &Snapshot| seen.record.as_ref().and_then(|record| record.system_identifier);
+    let again = Cluster::minimal(world, &namespace, &change).await?;
+    let after = again.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let identifier =
+        |seen: &ClusterSnapshot| seen.record.as_ref().and_then(|record| record.system_identifier);
     ensure!(identifier(&before).is_some(), "the record holds no system identifier: {before}");
     ensure!(identifier(&after) == identifier(&before), "another database: {before} became {after}");
-    let epoch = |seen: &Snapshot| seen.record.as_ref().map(|record| record.epoch);
-    ensure!(epoch(&after) > epoch(&before), "the epoch did not grow: {before} became {after}");
+
+    ensure!(after.epoch() > before.epoch(), "the epoch did not grow: {before} became {after}");
     ensure!(passwords(world, &again).await? == kept, "a password changed");
     judge::wait_for_one_primary(world, &again, &client, 3, Duration::from_secs(60)).await?;
     client.finish(world, &again).await?;
     world.remove_namespace(&namespace).await
 }
 
-async fn passwords(world: &World, cluster: &Cluster) -> Result<Vec<Vec<u8>>> {
+async fn passwords(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<Vec<u8>>> {
     let secrets = world.api::<Secret>(&cluster.namespace);
     let mut passwords = Vec::new();
     for name in [names::app_secret(&cluster.name), names::superuser_secret(&cluster.name)] {

@@ -1,6 +1,6 @@
-//! What the token of a member does not allow, in case it is stolen.
+//! Checks that a member's token has only the rights that it needs, in case it is stolen.
 //!
-//! Turned red by: a Role without `resourceNames`, a chart without the admission policy (K18).
+//! This scenario fails if the Role lacks `resourceNames`, or the chart lacks the admission policy (K18).
 
 use anyhow::{Context, Result, bail, ensure};
 use api::names::{self, labels};
@@ -11,13 +11,13 @@ use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::AuthInfo;
 use serde_json::json;
 
-use crate::cluster::FORM;
-use crate::world::World;
+use crate::cluster::FORM_TIMEOUT;
+use crate::world::{E2eWorld, merge_patch};
 
 /// Tries to change an image, other labels and the record of another cluster, and to read Secrets.
-pub(crate) async fn member_token(world: &World) -> Result<()> {
+pub(crate) async fn member_token(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let seen = cluster.whole(world, 3, FORM).await?;
+    let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let namespace = &cluster.namespace;
     let replica = seen.standbys().next().context("there is no replica")?;
 
@@ -29,18 +29,10 @@ pub(crate) async fn member_token(world: &World) -> Result<()> {
         serde_json::from_value(json!({"metadata": {"name": "another"}, "stringData": {"a": "b"}}))?;
     world.api::<Secret>(namespace).create(&PostParams::default(), &secret).await?;
 
-    let token = world
-        .api::<ServiceAccount>(namespace)
-        .create_token_request(
-            &names::member_role(&cluster.name),
-            &PostParams::default(),
-            &TokenRequest::default(),
-        )
-        .await
-        .context("ask for a member's token")?
-        .status
-        .context("no token")?
-        .token;
+    let (accounts, account) = (world.api::<ServiceAccount>(namespace), names::member_role(&cluster.name));
+    let issued =
+        accounts.create_token_request(&account, &PostParams::default(), &TokenRequest::default()).await;
+    let token = issued.context("ask for a member's token")?.status.context("no token")?.token;
     let mut config = world.config.clone();
     config.auth_info =
         AuthInfo { token: Some(token.context("no token was issued")?.into()), ..AuthInfo::default() };
@@ -57,34 +49,27 @@ pub(crate) async fn member_token(world: &World) -> Result<()> {
     patch(&pods, &replica.name, &label).await.context("a member labels a pod's role")?;
 
     let image = json!({"metadata": {"uid": uid}, "spec": {"containers": [{"name": names::CONTAINER, "image": "evil"}]}});
-    refused("changing an image", patch(&pods, &replica.name, &image).await)?;
+    ensure_refused("changing an image", patch(&pods, &replica.name, &image).await)?;
     let other = json!({"metadata": {"uid": uid, "labels": {"matriarch.dev/pool": "other"}}});
-    refused("changing another label", patch(&pods, &replica.name, &other).await)?;
+    ensure_refused("changing another label", patch(&pods, &replica.name, &other).await)?;
     let annotation = json!({"metadata": {"uid": uid, "annotations": {"a": "b"}}});
-    refused("adding an annotation", patch(&pods, &replica.name, &annotation).await)?;
+    ensure_refused("adding an annotation", patch(&pods, &replica.name, &annotation).await)?;
     let finalizer = json!({"metadata": {"uid": uid, "finalizers": ["a.b/c"]}});
-    refused("adding a finalizer", patch(&pods, &replica.name, &finalizer).await)?;
+    ensure_refused("adding a finalizer", patch(&pods, &replica.name, &finalizer).await)?;
     let holder = json!({"spec": {"holderIdentity": "me"}});
-    let outcome = leases.patch("another", &PatchParams::default(), &Patch::Merge(&holder)).await;
-    refused("changing another cluster's record", outcome)?;
-    refused("reading another cluster's record", leases.get("another").await)?;
-    refused("reading a Secret", secrets.get("another").await)?;
-    refused("listing Secrets", secrets.list(&ListParams::default()).await)?;
-    refused("reading the authority's key", secrets.get(&names::ca_secret(&cluster.name)).await)?;
+    ensure_refused("changing another cluster's record", merge_patch(&leases, "another", &holder).await)?;
+    ensure_refused("reading another cluster's record", leases.get("another").await)?;
+    ensure_refused("reading a Secret", secrets.get("another").await)?;
+    ensure_refused("listing Secrets", secrets.list(&ListParams::default()).await)?;
+    ensure_refused("reading the authority's key", secrets.get(&names::ca_secret(&cluster.name)).await)?;
     let own = json!({"data": {"password": "eA=="}});
     let app = names::app_secret(&cluster.name);
-    refused(
-        "changing the app Secret",
-        secrets.patch(&app, &PatchParams::default(), &Patch::Merge(&own)).await,
-    )?;
+    ensure_refused("changing the app Secret", merge_patch(&secrets, &app, &own).await)?;
     let settings = json!({"data": {names::SETTINGS_KEY: "{}"}});
     let map = names::settings(&cluster.name);
-    refused(
-        "changing the settings",
-        maps.patch(&map, &PatchParams::default(), &Patch::Merge(&settings)).await,
-    )?;
+    ensure_refused("changing the settings", merge_patch(&maps, &map, &settings).await)?;
 
-    let after = cluster.look(world).await?;
+    let after = cluster.snapshot(world).await?;
     ensure!(after.member(&replica.name).is_some_and(|member| member.image == replica.image), "{after}");
     Ok(())
 }
@@ -94,7 +79,7 @@ async fn patch(pods: &Api<Pod>, name: &str, change: &serde_json::Value) -> kube:
 }
 
 /// The Role refuses with 403, the admission policy with 422.
-fn refused<T>(what: &str, outcome: kube::Result<T>) -> Result<()> {
+fn ensure_refused<T>(what: &str, outcome: kube::Result<T>) -> Result<()> {
     match outcome {
         Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("{what} failed, but was not refused")),

@@ -1,5 +1,5 @@
-//! Clusters of an earlier revision live through an upgrade of the operator, of their members, and a downgrade of both,
-//! while clients write.
+//! Clusters of an earlier revision keep accepting writes while the operator and the members are upgraded and
+//! then downgraded again.
 
 use std::path::{Path, PathBuf};
 
@@ -10,44 +10,50 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::json;
 
-use super::chart::Release;
+use super::chart::HelmRelease;
 use super::control::start_times;
 use super::failover::run_fault_on;
-use crate::client::{Client, ClientOptions};
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::client::{ClientOptions, ClientPod};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults::Fault;
 use crate::steps::{expect_condition, sql};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Stands for a newer minor version of PostgreSQL.
+/// A second tag of the same image, which simulates a newer minor version of PostgreSQL.
 const NEWER_POSTGRES: &str = "rig.test/postgres:17-newer";
 
-pub(crate) async fn upgrade_and_downgrade(world: &World) -> Result<()> {
+pub(crate) async fn upgrade_and_downgrade(world: &E2eWorld) -> Result<()> {
     let tree =
         std::env::var_os("MATRIARCH_EARLIER_TREE").context("run this by `cargo xtask test e2e upgrade`")?;
     world.discard_shared().await?;
-    let (release, namespace) = (Release::read(world).await?, world.namespace("upgrade").await?);
+    let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("upgrade").await?);
     let outcome = Box::pin(change_versions(world, &release, &PathBuf::from(tree), &namespace)).await;
     release.restore(world).await?;
     outcome?;
     world.remove_namespace(&namespace).await
 }
 
-async fn change_versions(world: &World, release: &Release, tree: &Path, namespace: &str) -> Result<()> {
+async fn change_versions(
+    world: &E2eWorld,
+    release: &HelmRelease,
+    tree: &Path,
+    namespace: &str,
+) -> Result<()> {
     // The first release knows neither digests nor PostgreSQL 19.
     let earlier = json!({"image": {"tag": "earlier", "digest": null}, "postgresImages": {"19": null}});
     release.install(world, tree, &earlier).await?;
     let mut running = Vec::new();
     for (name, instances) in [("pg", 3), ("single", 1)] {
         let change = json!({"metadata": {"name": name}, "spec": {"instances": instances}});
-        let cluster = Cluster::from_example(world, namespace, "minimal.yaml", &change).await?;
+        let cluster = Cluster::minimal(world, namespace, &change).await?;
         wait_for_agents(world, &cluster, instances, ":earlier").await?;
         let options = ClientOptions { only_kept: true, secret_key: Some("uri"), ..ClientOptions::default() };
-        let client = Client::start(world, &cluster, &options).await?;
+        let client = ClientPod::start(world, &cluster, &options).await?;
         running.push((start_times(world, &cluster, &client).await?, cluster, instances, client));
     }
-    let image = running[0].1.look(world).await?.leader_pod()?.image.clone().context("a pod has no image")?;
+    let image =
+        running[0].1.snapshot(world).await?.leader_pod()?.image.clone().context("a pod has no image")?;
     for node in world.nodes().await? {
         world.rig(&["shell", &node, "ctr", "images", "tag", "--force", &image, NEWER_POSTGRES]).await?;
     }
@@ -60,10 +66,8 @@ async fn change_versions(world: &World, release: &Release, tree: &Path, namespac
     for (started, cluster, instances, client) in &mut running {
         expect_condition(world, cluster, types::UPDATE_WAITING, "True", NEWER_POSTGRES).await?;
         set_work_mem(world, cluster, "5MB").await?;
-        ensure!(
-            start_times(world, cluster, client).await? == *started,
-            "the upgrade has restarted PostgreSQL"
-        );
+        let now = start_times(world, cluster, client).await?;
+        ensure!(now == *started, "the upgrade has restarted PostgreSQL");
         if *instances > 1 {
             run_fault_on(world, cluster, Fault::Delete, *instances).await?;
         }
@@ -75,42 +79,39 @@ async fn change_versions(world: &World, release: &Release, tree: &Path, namespac
     release.install(world, tree, &earlier).await?;
     for (started, cluster, instances, client) in running {
         set_work_mem(world, &cluster, "6MB").await?;
-        ensure!(
-            start_times(world, &cluster, &client).await? == started,
-            "the downgrade has restarted PostgreSQL"
-        );
-        cluster
-            .patch(world, &json!({"metadata": {"annotations": {labels::RESTARTED_AT: "downgrade"}}}))
-            .await?;
+        let now = start_times(world, &cluster, &client).await?;
+        ensure!(now == started, "the downgrade has restarted PostgreSQL");
+        let restart = json!({"metadata": {"annotations": {labels::RESTARTED_AT: "downgrade"}}});
+        cluster.patch(world, &restart).await?;
         wait_for_agents(world, &cluster, instances, ":earlier").await?;
         client.finish(world, &cluster).await?;
     }
     Ok(())
 }
 
-/// Shows that this operator and these agents work together.
-async fn set_work_mem(world: &World, cluster: &Cluster, value: &str) -> Result<()> {
-    cluster.patch(world, &json!({"spec": {"postgres": {"parameters": {"work_mem": value}}}})).await?;
+/// Changes a parameter and waits for its effect, which shows that the current operator and agents work
+/// together.
+async fn set_work_mem(world: &E2eWorld, cluster: &Cluster, value: &str) -> Result<()> {
+    cluster.set_parameter(world, "work_mem", value).await?;
     let is_set = async || {
         let shown = sql(world, cluster, "SHOW work_mem").await?;
         wait::when(shown == value, || shown.clone())
     };
-    wait::until("the parameter is in force", HEAL, is_set).await.map(drop)
+    wait::until("the parameter is in effect", HEAL_TIMEOUT, is_set).await
 }
 
 /// Waits until the cluster is whole, and the agents' images have this tag.
-async fn wait_for_agents(world: &World, cluster: &Cluster, instances: usize, tag: &str) -> Result<()> {
+async fn wait_for_agents(world: &E2eWorld, cluster: &Cluster, instances: usize, tag: &str) -> Result<()> {
     let members = ListParams::default().labels(&format!("{}={}", labels::CLUSTER, cluster.name));
-    wait::until(&format!("all agents are {tag}"), FORM * 2, async || {
+    wait::until(&format!("all agents are {tag}"), FORM_TIMEOUT * 2, async || {
         let pods = world.api::<Pod>(&cluster.namespace).list(&members).await?;
         let images: Vec<_> =
             pods.into_iter().filter_map(|pod| pod.spec?.init_containers?.pop()?.image).collect();
-        wait::when(images.iter().filter(|image| image.ends_with(tag)).count() == instances, || {
-            format!("{images:?}")
-        })
+        let tagged = images.iter().filter(|image| image.ends_with(tag)).count();
+        wait::when(tagged == instances, || format!("{images:?}"))
     })
     .await?;
-    cluster.whole(world, instances, FORM).await?;
+    cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     world.say(format!("{} runs with the agent {tag}", cluster.name));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Creates Patroni's objects: the manifests in `peers/patroni`, plus generated passwords and a certificate. Clients
-//! thus connect exactly as they do to our clusters, including TLS.
+//! Creates Patroni's objects: the manifests in `peers/patroni`, plus generated passwords and a certificate.
+//! Clients thus connect exactly as they do to our clusters, including TLS.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -9,18 +9,23 @@ use pki::{Authority, Leaf};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::super::load::Load;
+use super::super::load::BackgroundLoad;
 use crate::cluster::{Cluster, merge};
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// All objects except the ConfigMap and the Secrets, in the order of creation.
 const OBJECTS: &str = include_str!("../../../peers/patroni/objects.yaml");
-/// Patroni's configuration without its times.
+/// Patroni's configuration without the timing settings.
 const CONFIGURATION: &str = include_str!("../../../peers/patroni/patroni.yml");
-/// The SQL that initialises a new database.
+/// The SQL that initializes a new database.
 const APP: &str = include_str!("../../../peers/patroni/app.sql");
 
-pub(super) async fn create(world: &World, cluster: &Cluster, times: &str, under: Option<Load>) -> Result<()> {
+pub(super) async fn create(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    times: &str,
+    under: Option<BackgroundLoad>,
+) -> Result<()> {
     let mut all = vec![configuration(cluster, times, under)?];
     all.extend(secrets(cluster)?);
     all.extend(manifests()?);
@@ -36,8 +41,8 @@ fn manifests() -> Result<Vec<Value>> {
         .collect()
 }
 
-/// The ConfigMap; the configuration in it is JSON, which is YAML.
-fn configuration(cluster: &Cluster, times: &str, under: Option<Load>) -> Result<Value> {
+/// Builds the ConfigMap. It holds the configuration as JSON, which is valid YAML.
+fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) -> Result<Value> {
     let mut configuration: Value = serde_yaml::from_str(CONFIGURATION).context("read patroni.yml")?;
     let times: Value = serde_yaml::from_str(times).context("read Patroni's times")?;
     ensure!(configuration["scope"] == cluster.name, "patroni.yml is for another cluster");
@@ -53,7 +58,8 @@ fn configuration(cluster: &Cluster, times: &str, under: Option<Load>) -> Result<
     }))
 }
 
-/// Passwords, a certificate for every name that clients use, and the application's Secret as our clusters have it.
+/// Builds two Secrets: one with Patroni's passwords and a certificate for every host name that clients use,
+/// and one for the application, in the format of Matriarch's.
 fn secrets(cluster: &Cluster) -> Result<[Value; 2]> {
     let password = || format!("{:032x}", rand::random::<u128>());
     let now = Timestamp::now();
@@ -82,7 +88,7 @@ fn secrets(cluster: &Cluster) -> Result<[Value; 2]> {
     ])
 }
 
-async fn create_one(world: &World, namespace: &str, object: Value) -> Result<()> {
+async fn create_one(world: &E2eWorld, namespace: &str, object: Value) -> Result<()> {
     let object: DynamicObject = serde_json::from_value(object).context("read an object")?;
     let types = object.types.as_ref().context("an object without a kind")?;
     let kind = GroupVersionKind::try_from(types).context("read an object's kind")?;
@@ -112,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manifests_are_of_this_cluster_and_whole() {
+    fn the_manifests_are_complete_and_match_the_cluster() {
         let all = manifests().unwrap();
         assert_eq!(all.len(), 8);
         let set = all.last().unwrap();
@@ -140,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_find_what_our_own_clusters_give_them() {
+    fn the_app_secret_has_the_format_of_matriarch() {
         let [own, app] = secrets(&cluster()).unwrap();
         assert_eq!(app["metadata"]["name"], "pg-app");
         let uri = app["stringData"]["libpq-uri"].as_str().unwrap();

@@ -1,5 +1,5 @@
-//! What Patroni writes into annotations of Endpoints and pods: who holds the lock, where writers are sent, which
-//! standbys are synchronous, and the status of each member.
+//! Reads the state that Patroni writes into annotations of Endpoints and pods: the lock holder, the address
+//! for writers, the synchronous standbys, and the status of each member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,14 +7,13 @@ use std::fmt;
 use anyhow::Result;
 use api::names::labels;
 use k8s_openapi::api::core::v1::{Endpoints, Pod};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use serde_json::Value;
 
-use super::super::objects::Objects;
-use crate::snapshot::Member;
-use crate::world::World;
+use super::super::objects::WatchedObjects;
+use crate::snapshot::{MemberPod, slices_of};
+use crate::world::E2eWorld;
 
 /// The value of the label `role` on the primary.
 const PRIMARY: &str = "primary";
@@ -22,40 +21,37 @@ const PRIMARY: &str = "primary";
 /// A pod, and the status that Patroni writes into its annotations.
 #[derive(Debug, Clone)]
 pub(super) struct PatroniMember {
-    pub(super) pod: Member,
-    /// As it was written.
+    pub(super) pod: MemberPod,
+    /// The unparsed status annotation.
     pub(super) text: String,
-    said: Value,
+    status: Value,
 }
 
-/// The member that writers reach, down to its container.
+/// Identifies the serving member down to its container. A change of any field begins a new term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Serving {
-    /// Its name.
     pub(super) leader: String,
-    /// UID of its pod.
     pub(super) uid: String,
     pub(super) container: String,
-    /// How often the lock has gone from one name to another.
+    /// How often the lock has passed to a member with another name.
     pub(super) transitions: String,
 }
 
-/// What Patroni had written at one time.
+/// Patroni's state at one moment.
 #[derive(Debug, Clone)]
-pub(super) struct State {
-    /// Who holds the lock.
+pub(super) struct PatroniState {
+    /// The member that holds the leader lock.
     pub(super) leader: Option<String>,
     transitions: String,
-    /// The only address in the lock's Endpoints.
+    /// The address in the lock's Endpoints, if there is exactly one.
     pub(super) routed: Option<String>,
-    /// Who may become primary.
+    /// The synchronous standbys, which are the only members that may be promoted.
     standbys: BTreeSet<String>,
-    /// All pods.
     pub(super) members: Vec<PatroniMember>,
 }
 
-impl State {
-    pub(super) async fn read(world: &World, namespace: &str, name: &str) -> Result<Self> {
+impl PatroniState {
+    pub(super) async fn read(world: &E2eWorld, namespace: &str, name: &str) -> Result<Self> {
         let (pods, endpoints): (Api<Pod>, Api<Endpoints>) = (world.api(namespace), world.api(namespace));
         let of_members = ListParams::default().labels(&format!("application=patroni,cluster-name={name}"));
         let sync = format!("{name}-sync");
@@ -64,7 +60,7 @@ impl State {
         Ok(Self::of(&pods.items, lock.as_ref(), sync.as_ref()))
     }
 
-    pub(super) fn from_objects(objects: &Objects, name: &str) -> Self {
+    pub(super) fn from_objects(objects: &WatchedObjects, name: &str) -> Self {
         let (lock, sync) = (objects.endpoints(name), objects.endpoints(&format!("{name}-sync")));
         let pods = objects.pods("cluster-name", name);
         Self::of(pods.iter().map(AsRef::as_ref), lock.as_deref(), sync.as_deref())
@@ -75,29 +71,29 @@ impl State {
         lock: Option<&Endpoints>,
         sync: Option<&Endpoints>,
     ) -> Self {
-        let said = |object: Option<&Endpoints>, key: &str| {
+        let annotation = |object: Option<&Endpoints>, key: &str| {
             object.and_then(|object| object.annotations().get(key).cloned()).filter(|text| !text.is_empty())
         };
         let subsets = lock.and_then(|lock| lock.subsets.clone()).unwrap_or_default();
         let mut addresses = subsets.into_iter().flat_map(|subset| subset.addresses.unwrap_or_default());
         let (first, second) = (addresses.next(), addresses.next());
-        let standbys = said(sync, "sync_standby").unwrap_or_default();
+        let standbys = annotation(sync, "sync_standby").unwrap_or_default();
         Self {
-            leader: said(lock, "leader"),
-            transitions: said(lock, "transitions").unwrap_or_default(),
+            leader: annotation(lock, "leader"),
+            transitions: annotation(lock, "transitions").unwrap_or_default(),
             routed: first.filter(|_| second.is_none()).map(|address| address.ip),
             standbys: standbys.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect(),
             members: pods.into_iter().map(PatroniMember::from).collect(),
         }
     }
 
-    /// The pod of who holds the lock.
+    /// Returns the member that holds the lock.
     pub(super) fn primary(&self) -> Option<&PatroniMember> {
         let leader = self.leader.as_ref()?;
         self.members.iter().find(|member| member.pod.name == *leader)
     }
 
-    /// Who serves; none while nobody holds the lock, or who does is gone.
+    /// Returns `None` if the lock is free, or if its holder has no pod or container.
     pub(super) fn serving(&self) -> Option<Serving> {
         let primary = self.primary()?;
         Some(Serving {
@@ -108,7 +104,7 @@ impl State {
         })
     }
 
-    /// The role of each pod, in the words of Matriarch.
+    /// Returns the role label of each pod, translated to Matriarch's values.
     pub(super) fn roles(&self) -> BTreeMap<String, String> {
         let role = |member: &PatroniMember| match member.pod.role.as_deref() {
             Some(PRIMARY) => labels::ROLE_MASTER.to_owned(),
@@ -117,8 +113,9 @@ impl State {
         self.members.iter().map(|member| (member.pod.name.clone(), role(member))).collect()
     }
 
-    /// Why it is not whole: one primary to which the Service leads, everybody ready, and all others stream on its timeline
-    /// and count for its commits.
+    /// Describes why the cluster is not whole, or returns `None`. In a whole cluster the Service points to
+    /// the primary, all members are ready, and all standbys are synchronous and stream on the primary's
+    /// timeline.
     pub(super) fn deficiency(&self, member_count: usize, route: &[String]) -> Option<String> {
         let Some(primary) = self.primary() else { return Some("nobody holds the lock".to_owned()) };
         if !primary.is_primary() {
@@ -149,10 +146,10 @@ impl State {
 
 impl PatroniMember {
     fn field(&self, key: &str) -> Option<&str> {
-        self.said.get(key)?.as_str()
+        self.status.get(key)?.as_str()
     }
 
-    /// Whether it says that it is a running primary, and is labelled so.
+    /// Whether the member reports that it is a running primary, and is labeled as one.
     pub(super) fn is_primary(&self) -> bool {
         self.field("state") == Some("running")
             && self.field("role") == Some(PRIMARY)
@@ -162,8 +159,8 @@ impl PatroniMember {
     fn streams(&self, primary: &Self) -> bool {
         self.field("state") == Some("running")
             && self.field("replication_state") == Some("streaming")
-            && self.said.get("timeline").is_some()
-            && self.said.get("timeline") == primary.said.get("timeline")
+            && self.status.get("timeline").is_some()
+            && self.status.get("timeline") == primary.status.get("timeline")
             && self.pod.role.as_deref() == Some(labels::ROLE_REPLICA)
     }
 }
@@ -171,11 +168,11 @@ impl PatroniMember {
 impl From<&Pod> for PatroniMember {
     fn from(pod: &Pod) -> Self {
         let text = pod.annotations().get("status").cloned().unwrap_or_default();
-        Self { pod: Member::from(pod), said: serde_json::from_str(&text).unwrap_or_default(), text }
+        Self { pod: MemberPod::from(pod), status: serde_json::from_str(&text).unwrap_or_default(), text }
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for PatroniState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for member in &self.members {
             let pod = &member.pod;
@@ -190,7 +187,7 @@ impl fmt::Display for State {
                 pod.restarts,
                 member.field("state").unwrap_or("-"),
                 member.field("role").unwrap_or("-"),
-                member.said.get("timeline").unwrap_or(&Value::Null),
+                member.status.get("timeline").unwrap_or(&Value::Null),
                 member.field("replication_state").unwrap_or("-"),
             )?;
         }
@@ -199,16 +196,12 @@ impl fmt::Display for State {
     }
 }
 
-/// Where the nodes send connections to a Service: its slices, which Kubernetes makes from the lock's Endpoints.
-pub(super) async fn route(world: &World, namespace: &str, service: &str) -> Result<Vec<String>> {
-    let slices: Api<EndpointSlice> = world.api(namespace);
-    let selector = format!("{}={service}", labels::SLICE_SERVICE);
-    let slices = slices.list(&ListParams::default().labels(&selector)).await?;
-    Ok(slices
-        .into_iter()
-        .flat_map(|slice| slice.endpoints.unwrap_or_default())
-        .flat_map(|endpoint| endpoint.addresses)
-        .collect())
+/// Returns the addresses to which nodes send a Service's connections. They come from the EndpointSlices that
+/// Kubernetes mirrors from the lock's Endpoints.
+pub(super) async fn route(world: &E2eWorld, namespace: &str, service: &str) -> Result<Vec<String>> {
+    let slices = slices_of(world, namespace, service).await?;
+    let endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.unwrap_or_default());
+    Ok(endpoints.flat_map(|endpoint| endpoint.addresses).collect())
 }
 
 #[cfg(test)]
@@ -216,9 +209,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(name: &str, ip: &str, role: &str, said: &Value) -> Pod {
+    fn pod(name: &str, ip: &str, role: &str, status: &Value) -> Pod {
         serde_json::from_value(json!({
-            "metadata": {"name": name, "uid": name, "labels": {"role": role}, "annotations": {"status": said.to_string()}},
+            "metadata": {"name": name, "uid": name, "labels": {"role": role}, "annotations": {"status": status.to_string()}},
             "spec": {"containers": [{"name": "postgres"}], "nodeName": "node1"},
             "status": {"podIP": ip, "conditions": [{"type": "Ready", "status": "True"}],
                        "containerStatuses": [{"name": "postgres", "containerID": "containerd://1", "image": "", "imageID": "",
@@ -234,39 +227,37 @@ mod tests {
         .unwrap()
     }
 
-    fn three(second: &Value) -> Vec<Pod> {
-        let streaming =
-            json!({"state": "running", "role": "replica", "replication_state": "streaming", "timeline": 2});
+    /// Returns a primary on timeline 2 and two standbys, the first of which streams on `timeline`.
+    fn three_pods(timeline: u32) -> Vec<Pod> {
+        let streaming = |timeline: u32| {
+            json!({"state": "running", "role": "replica", "replication_state": "streaming",
+                "timeline": timeline})
+        };
+        let primary = json!({"state": "running", "role": "primary", "timeline": 2});
         vec![
-            pod(
-                "pg-0",
-                "10.0.0.1",
-                "primary",
-                &json!({"state": "running", "role": "primary", "timeline": 2}),
-            ),
-            pod("pg-1", "10.0.0.2", "replica", second),
-            pod("pg-2", "10.0.0.3", "replica", &streaming),
+            pod("pg-0", "10.0.0.1", "primary", &primary),
+            pod("pg-1", "10.0.0.2", "replica", &streaming(timeline)),
+            pod("pg-2", "10.0.0.3", "replica", &streaming(2)),
         ]
     }
 
     #[test]
     fn whole_needs_the_lock_the_route_and_every_standby() {
-        let streaming =
-            json!({"state": "running", "role": "replica", "replication_state": "streaming", "timeline": 2});
         let lock = endpoints(&json!({"leader": "pg-0", "transitions": "3"}), "10.0.0.1");
         let sync = endpoints(&json!({"leader": "pg-0", "sync_standby": "pg-1,pg-2", "quorum": "1"}), "");
         let route = ["10.0.0.1".to_owned()];
-        let whole = State::of(&three(&streaming), Some(&lock), Some(&sync));
+        let whole = PatroniState::of(&three_pods(2), Some(&lock), Some(&sync));
         assert_eq!(whole.deficiency(3, &route), None);
         assert_eq!(whole.roles()["pg-0"], "master");
         assert!(whole.deficiency(4, &route).is_some());
         assert!(whole.deficiency(3, &["10.0.0.9".to_owned()]).is_some());
-        assert!(State::of(&three(&streaming), None, Some(&sync)).deficiency(3, &route).is_some());
-        assert!(State::of(&three(&streaming), Some(&lock), None).deficiency(3, &route).is_some());
-        let behind =
-            json!({"state": "running", "role": "replica", "replication_state": "streaming", "timeline": 1});
-        assert!(State::of(&three(&behind), Some(&lock), Some(&sync)).deficiency(3, &route).is_some());
+        for (timeline, lock, sync) in
+            [(2, None, Some(&sync)), (2, Some(&lock), None), (1, Some(&lock), Some(&sync))]
+        {
+            let state = PatroniState::of(&three_pods(timeline), lock, sync);
+            assert!(state.deficiency(3, &route).is_some(), "{state}");
+        }
         let away = endpoints(&json!({"leader": "pg-9"}), "10.0.0.1");
-        assert_eq!(State::of(&three(&streaming), Some(&away), Some(&sync)).serving(), None);
+        assert_eq!(PatroniState::of(&three_pods(2), Some(&away), Some(&sync)).serving(), None);
     }
 }

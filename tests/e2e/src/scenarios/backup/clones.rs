@@ -1,4 +1,5 @@
-//! The leader is spared: a backup reads a standby, and new members are cloned from that backup.
+//! Backups and clones put no load on the leader: a backup reads a standby, and new members are cloned from
+//! it.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -10,13 +11,13 @@ use super::{
     archive_all, begin_restore, expect_condition, expect_rows, request_backup, restore, sql, start_cluster,
     store,
 };
-use crate::cluster::{Cluster, HEAL};
+use crate::cluster::{Cluster, HEAL_TIMEOUT};
 use crate::faults::{Fault, exec};
 use crate::scenarios::failover::run_fault_on;
 use crate::steps::sql_on;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-pub(crate) async fn spare_leader(world: &World) -> Result<()> {
+pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-standby", 2).await?;
     change_backup(world, &cluster, &json!({"from": "standby", "cloneFromSize": "0"})).await?;
     sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a; CREATE TABLE rotten AS SELECT 1").await?;
@@ -31,16 +32,17 @@ pub(crate) async fn spare_leader(world: &World) -> Result<()> {
     expect_rows(world, &copy, "1,2").await?;
     add_member_from_backup(world, &cluster, 2).await?;
 
-    // pg_basebackup fails at a page with a wrong checksum, so the backup is the only way.
+    // Damage a page on the leader. pg_basebackup fails on its checksum, so the next member must come from the
+    // backup.
     change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
     sql(world, &cluster, "CHECKPOINT").await?;
     let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;
     let file = format!("of={}/{table}", names::paths::PGDATA);
     let damage = ["dd", "if=/dev/urandom", &file, "bs=100", "count=1", "seek=10", "conv=notrunc"];
-    exec(world, &cluster.namespace, &cluster.look(world).await?.leader_pod()?.name, &damage).await?;
+    exec(world, &cluster.namespace, &cluster.snapshot(world).await?.leader_pod()?.name, &damage).await?;
     add_member_from_backup(world, &cluster, 3).await?;
 
-    // A backup of that page is restored only if the user insists (B8).
+    // A backup that contains the damaged page is restored only with `skipVerification` (B8).
     change_backup(world, &cluster, &json!({"from": "leader"})).await?;
     let mut options = json!({"backup": request_backup(world, &cluster, "damaged").await?.name});
     let rescued = begin_restore(world, &cluster, "rescued", store::s3(), &options).await?;
@@ -51,9 +53,9 @@ pub(crate) async fn spare_leader(world: &World) -> Result<()> {
     world.remove_namespace(&cluster.namespace).await
 }
 
-async fn add_member_from_backup(world: &World, cluster: &Cluster, ordinal: u8) -> Result<()> {
+async fn add_member_from_backup(world: &E2eWorld, cluster: &Cluster, ordinal: u8) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"instances": ordinal + 1}})).await?;
-    cluster.whole(world, usize::from(ordinal + 1), HEAL).await?;
+    cluster.wait_until_whole(world, usize::from(ordinal + 1), HEAL_TIMEOUT).await?;
     let pod = names::pod(&cluster.name, ordinal.into());
     let log = world.api::<Pod>(&cluster.namespace).logs(&pod, &LogParams::default()).await?;
     ensure!(log.contains("cloned from a backup") && !log.contains("reclone"), "{pod} has copied the leader");
@@ -62,8 +64,8 @@ async fn add_member_from_backup(world: &World, cluster: &Cluster, ordinal: u8) -
     Ok(())
 }
 
-/// Changes `spec.backup`, and waits until the operator has passed that on.
-async fn change_backup(world: &World, cluster: &Cluster, change: &Value) -> Result<()> {
+/// Changes `spec.backup`, and waits until the operator has accepted the change.
+async fn change_backup(world: &E2eWorld, cluster: &Cluster, change: &Value) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"backup": change}})).await?;
     expect_condition(world, cluster, "SpecValid", "True", "").await
 }

@@ -7,51 +7,54 @@ use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
 use super::{
-    archive_all, backed_up, backup, begin_restore, expect_condition, expect_rows, request_backup, restore,
-    sql, start_cluster, store,
+    archive_all, backup, begin_restore, expect_condition, expect_rows, request_backup, restore, sql,
+    start_cluster, store, wait_for_backup,
 };
-use crate::cluster::{Cluster, FORM, HEAL};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::steps::sql_on;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-pub(crate) async fn continue_archive(world: &World) -> Result<()> {
+pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     let first = start_cluster(world, "backup-forced", 2).await?;
-    let directory = backed_up(world, &first).await?.cluster_uid;
+    let directory = wait_for_backup(world, &first).await?.cluster_uid;
     sql(world, &first, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     first.delete_and_wait(world).await?;
     let create = async |instances| {
         let change = json!({"spec": {"instances": instances, "backup": backup()}});
-        Cluster::from_example(world, &first.namespace, "minimal.yaml", &change).await
+        Cluster::minimal(world, &first.namespace, &change).await
     };
     let cluster = create(2).await?;
-    cluster.whole(world, 2, FORM).await?;
-    ensure!(backed_up(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
+    cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
+    ensure!(wait_for_backup(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
 
     // The leader alone writes and archives a row, and is then lost with its volume.
-    create(1).await?.whole(world, 1, HEAL).await?;
+    create(1).await?.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
     let abandoned = request_backup(world, &cluster, "abandoned").await?;
-    let timeline = cluster.look(world).await?.record.context("there is no record")?.timeline;
+    let timeline = cluster.snapshot(world).await?.record.context("there is no record")?.timeline;
     archive_all(world, &cluster).await?;
     cluster.delete_and_wait(world).await?;
     let claims = world.api::<PersistentVolumeClaim>(&cluster.namespace);
     claims.delete(&names::data_claim("pg-0"), &DeleteParams::default()).await?;
     create(2).await?;
-    wait::until("the old standby runs", FORM, async || Ok(Ok(sql_on(world, &cluster, "pg-1", "").await?)))
-        .await?;
-    let epoch = cluster.look(world).await?.record.context("there is no record")?.epoch;
+    wait::until("the old standby runs", FORM_TIMEOUT, async || {
+        Ok(Ok(sql_on(world, &cluster, "pg-1", "").await?))
+    })
+    .await?;
+    let epoch = cluster.snapshot(world).await?.record.context("there is no record")?.epoch;
     let request = json!({"member": "pg-1", "epoch": epoch, "allowDataLoss": true}).to_string();
     cluster.patch(world, &json!({"metadata": {"annotations": {labels::PROMOTE: request}}})).await?;
-    cluster.whole(world, 2, HEAL).await?;
+    cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
 
     sql(world, &cluster, "INSERT INTO kept VALUES (3)").await?;
     archive_all(world, &cluster).await?;
-    backed_up(world, &cluster).await?;
+    wait_for_backup(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
 
-    // This restore follows the lost leader's timeline. It must skip the backups made after the forced promotion.
+    // This restore follows the lost leader's timeline. It must skip the backups made after the forced
+    // promotion.
     expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
         .await?;
     let named =

@@ -3,18 +3,19 @@
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
 use api::{LastDrill, PostgresCluster, names};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
-use super::{RESTORE, archive_all, sql, start_cluster};
-use crate::cluster::{Cluster, FORM};
+use super::{RESTORE_TIMEOUT, archive_all, sql, start_cluster};
+use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-/// Fails if the temporary cluster archives, checks run as superuser, the operator may not create PostgresClusters, or a
-/// drill leaves volumes behind.
-pub(crate) async fn drills(world: &World) -> Result<()> {
+/// This scenario fails if the temporary cluster archives, checks run as superuser, the operator may not
+/// create PostgresClusters, or a drill leaves volumes behind.
+pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-drill", 3).await?;
-    let before = cluster.whole(world, 3, FORM).await?;
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     sql(world, &cluster, "CREATE TABLE orders AS SELECT 1 AS a; ALTER TABLE orders OWNER TO app").await?;
     archive_all(world, &cluster).await?;
 
@@ -26,18 +27,19 @@ pub(crate) async fn drills(world: &World) -> Result<()> {
     let error = failed.error.context("a drill has failed without a reason")?;
     ensure!(error.contains("count(*) > 1") && error.contains("false"), "{error}");
 
-    let after = cluster.whole(world, 3, FORM).await?;
+    let after = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     ensure!(after.leader() == before.leader(), "the leader has changed during the drills");
     world.remove_namespace(&cluster.namespace).await
 }
 
-/// Schedules a drill with these checks. Waits until its condition has `status` and its cluster and volume are gone.
-async fn drill(world: &World, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
+/// Schedules a drill with these checks. Waits until its condition has `status` and its cluster and volume are
+/// gone.
+async fn drill(world: &E2eWorld, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let wanted = json!({"cron": "* * * * *", "sql": checks});
     cluster.patch(world, &json!({"spec": {"backup": {"restoreDrill": wanted}}})).await?;
     let what = format!("a restore drill ends with {status}");
-    let (last, _) = wait::until(&what, RESTORE, async || {
+    let last = wait::until(&what, RESTORE_TIMEOUT, async || {
         let there = clusters.get(&cluster.name).await?.status.unwrap_or_default();
         let condition = there.conditions.iter().find(|it| it.type_ == types::RESTORE_DRILL_PASSED);
         let is_so = condition.is_some_and(|it| it.status == status);
@@ -48,9 +50,9 @@ async fn drill(world: &World, cluster: &Cluster, checks: &Value, status: &str) -
     // Remove the schedule, or the next drill would begin within a minute.
     cluster.patch(world, &json!({"spec": {"backup": {"restoreDrill": null}}})).await?;
     let name = names::restore_drill(&cluster.name);
-    wait::until("nothing is left of the drill", FORM, async || {
+    wait::until("nothing is left of the drill", FORM_TIMEOUT, async || {
         let there = clusters.get_opt(&name).await?.is_some();
-        let claims = world.api::<k8s_openapi::api::core::v1::PersistentVolumeClaim>(&cluster.namespace);
+        let claims = world.api::<PersistentVolumeClaim>(&cluster.namespace);
         let claim = claims.get_opt(&names::data_claim(&names::pod(&name, 0))).await?.is_some();
         wait::when(!there && !claim, || format!("cluster: {there}, volume: {claim}"))
     })

@@ -10,9 +10,9 @@ use api::conditions::types::{ARCHIVE_GAP, BACKUP_HEALTHY};
 use serde_json::Value;
 
 use super::{archive_all, expect_condition, expect_rows, restore, sql, start_cluster, store};
-use crate::cluster::HEAL;
+use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::exec;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// One row is written per [`INTERVAL`]. Each uses a WAL segment of 4 MiB, 800 MiB in total.
 const ROWS: u32 = 200;
@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// A fifth of the volume for unarchived WAL, a tenth for the WAL between checkpoints, and some slack.
 const MOST_WAL_MIB: u32 = 400;
 
-pub(crate) async fn close_gap(world: &World) -> Result<()> {
+pub(crate) async fn close_gap(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-gap", 3).await?;
     sql(world, &cluster, "CREATE TABLE kept (a int)").await?;
     store::set_reachable(world, &cluster.namespace, false).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn close_gap(world: &World) -> Result<()> {
         pace.tick().await;
         sql(world, &cluster, &format!("INSERT INTO kept VALUES ({row}); SELECT pg_switch_wal()")).await?;
     }
-    let seen = cluster.whole(world, 3, HEAL).await?;
+    let seen = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     for member in &seen.members {
         let size =
             ["psql", "--username=postgres", "-XAtc", "SELECT sum(size)::bigint >> 20 FROM pg_ls_waldir()"];
@@ -39,7 +39,7 @@ pub(crate) async fn close_gap(world: &World) -> Result<()> {
     }
     expect_condition(world, &cluster, ARCHIVE_GAP, "True", "was dropped").await?;
     cluster.delete_pod(world, seen.leader().context("nobody leads")?, None).await?;
-    cluster.whole(world, 3, HEAL).await?;
+    cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     expect_condition(world, &cluster, ARCHIVE_GAP, "True", "was dropped").await?;
 
     store::set_reachable(world, &cluster.namespace, true).await?;

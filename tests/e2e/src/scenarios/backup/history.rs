@@ -1,7 +1,8 @@
-//! Restores a cluster that has had failovers, once to a point in time under load and once to the end of the archive.
+//! Restores a cluster that has had failovers, once to a point in time under load and once to the end of the
+//! archive.
 //!
-//! Fails if a restore follows only the first timelines, a standby removes segments too early, or the last writes of a
-//! former primary reach the archive.
+//! Fails if a restore follows only the first timelines, a standby removes segments too early, or the last
+//! writes of a former primary reach the archive.
 
 use std::time::Duration;
 
@@ -10,43 +11,39 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{archive_all, restore, restored_rows, sql, start_cluster, store};
-use crate::client::{Client, ClientOptions};
-use crate::cluster::{Cluster, HEAL};
+use crate::client::{ClientOptions, ClientPod};
+use crate::cluster::{Cluster, HEAL_TIMEOUT};
 use crate::faults::{self, Fault};
 use crate::scenarios::failover::make_leader;
-use crate::world::{World, now};
+use crate::world::{E2eWorld, now};
 
-/// All rows of the clients.
-const ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
+const SELECT_ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
 /// How long clients write before and after the restore target.
-const WRITING: Duration = Duration::from_secs(3);
+const WRITE_DURATION: Duration = Duration::from_secs(3);
 
-/// Causes three failovers, picks a restore target under load, then cuts off the primary while clients write to it.
-pub(crate) async fn failovers(world: &World) -> Result<()> {
+/// Causes three failovers, picks a restore target under load, then cuts off the primary while clients write
+/// to it.
+pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
     // The store's node must not be the one that is cut off later.
     let spared = store::node(world, &namespace).await?;
-    let client = Client::start(
-        world,
-        &original,
-        &ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() },
-    )
-    .await?;
+    let options = ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() };
+    let client = ClientPod::start(world, &original, &options).await?;
 
     for fault in [Fault::Postmaster, Fault::Delete, Fault::DeleteByForce] {
-        let seen = original.whole(world, 3, HEAL).await?;
-        let leader = seen.leader().and_then(|leader| seen.member(leader)).context("nobody leads")?;
+        let seen = original.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
+        let leader = seen.leader_pod()?;
         let since = now();
         fault.inject(world, &original, leader).await?;
         client.wait_until_resumed(world, since).await?;
     }
-    let seen = original.whole(world, 3, HEAL).await?;
+    let seen = original.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     let elsewhere = seen.members.iter().find(|member| member.node.as_ref() != Some(&spared));
     make_leader(world, &original, &elsewhere.context("all members share a node")?.name, 3).await?;
-    tokio::time::sleep(WRITING).await;
+    tokio::time::sleep(WRITE_DURATION).await;
     let moment = now();
-    tokio::time::sleep(WRITING).await;
+    tokio::time::sleep(WRITE_DURATION).await;
 
     let isolated = cut_off_the_leader(world, &original, &client).await?;
     client.stop(world).await?;
@@ -56,7 +53,7 @@ pub(crate) async fn failovers(world: &World) -> Result<()> {
 
     let time = Timestamp::from_microsecond(i64::try_from(moment)?)?;
     let copy = restore(world, &original, "moment", json!({"time": time.to_string()})).await?;
-    let rows = restored_rows::parse(&sql(world, &copy, ROWS).await?)?;
+    let rows = restored_rows::parse(&sql(world, &copy, SELECT_ROWS).await?)?;
     let (acknowledged, wrong) = restored_rows::compare(&logs, &rows, moment)?;
     let examples = wrong.iter().take(10).cloned().collect::<Vec<_>>().join("; ");
     ensure!(wrong.is_empty(), "{} of {acknowledged} rows are wrong at {time}: {examples}", wrong.len());
@@ -65,8 +62,8 @@ pub(crate) async fn failovers(world: &World) -> Result<()> {
     copy.delete(world).await?;
 
     let copy = restore(world, &original, "latest", Value::Null).await?;
-    let restored = restored_rows::parse(&sql(world, &copy, ROWS).await?)?;
-    let kept = restored_rows::parse(&sql(world, &original, ROWS).await?)?;
+    let restored = restored_rows::parse(&sql(world, &copy, SELECT_ROWS).await?)?;
+    let kept = restored_rows::parse(&sql(world, &original, SELECT_ROWS).await?)?;
     let different: Vec<_> = restored.symmetric_difference(&kept).take(10).collect();
     ensure!(different.is_empty(), "the restored database differs from the original: {different:?}");
     world.say(format!("all {} rows of the original, and no other", kept.len()));
@@ -74,21 +71,17 @@ pub(crate) async fn failovers(world: &World) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Cuts off the leader's node while a client on it keeps writing. Returns that client once the cluster has recovered.
-async fn cut_off_the_leader(world: &World, cluster: &Cluster, client: &Client) -> Result<Client> {
-    let seen = cluster.whole(world, 3, HEAL).await?;
-    let leader = seen.leader().and_then(|leader| seen.member(leader)).context("nobody leads")?.clone();
-    let wish = ClientOptions {
-        node: leader.node.clone(),
-        host: Some(cluster.member_host(&leader.name)),
-        only_kept: true,
-        ..ClientOptions::default()
-    };
-    let isolated = Client::start(world, cluster, &wish).await?;
+/// Cuts off the leader's node while a client on it keeps writing. Returns that client once the cluster has
+/// recovered.
+async fn cut_off_the_leader(world: &E2eWorld, cluster: &Cluster, client: &ClientPod) -> Result<ClientPod> {
+    let seen = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
+    let leader = seen.leader_pod()?.clone();
+    let options = ClientOptions::beside(cluster, &leader.name, leader.node.clone());
+    let isolated = ClientPod::start(world, cluster, &options).await?;
     let since = now();
     Fault::NodeNetwork.inject(world, cluster, &leader).await?;
     client.wait_until_resumed(world, since).await?;
-    faults::mend(world).await?;
-    cluster.whole(world, 3, HEAL).await?;
+    faults::end_all(world).await?;
+    cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     Ok(isolated)
 }

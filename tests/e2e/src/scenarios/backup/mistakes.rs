@@ -1,7 +1,7 @@
-//! Mistakes in `spec.backup` and its Secrets, made while the cluster runs.
+//! Makes mistakes in `spec.backup` and its Secrets while the cluster runs.
 //!
-//! Turned red by: an error that names no field, a correction that needs a restart, a leader that prepares its
-//! repository only at the start of its term.
+//! This scenario fails if an error names no field, a correction needs a restart, or a leader prepares its
+//! repository only at the start of its epoch.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::{BACKUP_HEALTHY, SPEC_VALID};
@@ -10,9 +10,9 @@ use serde_json::json;
 use super::{expect_condition, sql, start_cluster, store};
 use crate::cluster::merge;
 use crate::steps::set_secret;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-pub(crate) async fn correct_mistakes(world: &World) -> Result<()> {
+pub(crate) async fn correct_mistakes(world: &E2eWorld) -> Result<()> {
     const STARTED: &str = "SELECT pg_postmaster_start_time()";
     let cluster = start_cluster(world, "backup-mistakes", 1).await?;
     let started = sql(world, &cluster, STARTED).await?;
@@ -35,7 +35,8 @@ pub(crate) async fn correct_mistakes(world: &World) -> Result<()> {
         cluster.patch(world, &json!({"spec": {"backup": {"repositories": [repository]}}})).await?;
         expect_condition(world, &cluster, BACKUP_HEALTHY, "False", advice).await?;
     }
-    // Only the Secret is corrected, from a file that Windows has saved. The new prefix needs a first backup.
+    // Correct only the Secret, with a BOM and CRLF as in a file saved on Windows. The new prefix needs a
+    // first backup.
     secret["AWS_SECRET_ACCESS_KEY"] = json!(format!("\u{feff}{}\r\n", store::CREDENTIALS[1].1));
     set_secret(world, &cluster.namespace, "wrong", &secret).await?;
     expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;

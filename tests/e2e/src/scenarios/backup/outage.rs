@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
-use super::{archive_all, backed_up, backup, expect_condition, restore, sql, store};
-use crate::cluster::{Cluster, FORM, HEAL};
-use crate::world::World;
+use super::{archive_all, backup, expect_condition, restore, sql, store, wait_for_backup};
+use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
+use crate::world::E2eWorld;
 
 /// `STATEMENTS` inserts of [`ROWS`] rows each write about 200 MB.
 const STATEMENTS: usize = 20;
@@ -19,14 +19,14 @@ const ROWS: usize = 10_000;
 const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
 
 /// Checks that the archive contains all writes from the outage afterwards.
-pub(crate) async fn outage(world: &World) -> Result<()> {
+pub(crate) async fn outage(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("backup-outage").await?;
     store::start(world, &namespace).await?;
     // Unarchived WAL may use a fifth of the volume.
     let change = json!({"spec": {"backup": backup(), "storage": {"size": "2Gi"}}});
-    let original = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-    original.whole(world, 3, FORM).await?;
-    let first = backed_up(world, &original).await?.repositories.remove(0).last_backup;
+    let original = Cluster::minimal(world, &namespace, &change).await?;
+    original.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let first = wait_for_backup(world, &original).await?.repositories.remove(0).last_backup;
 
     store::set_reachable(world, &namespace, false).await?;
     sql(world, &original, "CREATE TABLE large (n int, text text)").await?;
@@ -37,16 +37,16 @@ pub(crate) async fn outage(world: &World) -> Result<()> {
     }
     expect_condition(world, &original, types::BACKUP_HEALTHY, "False", "check endpoint").await?;
 
-    let leader = original.look(world).await?.leader().context("nobody leads")?.to_owned();
+    let leader = original.leader(world).await?;
     let claims = world.api::<PersistentVolumeClaim>(&namespace);
     claims.delete(&names::data_claim(&leader), &DeleteParams::default()).await.context("delete the claim")?;
     original.delete_pod(world, &leader, Some(0)).await?;
-    let seen = original.whole(world, 3, HEAL * 2).await?;
+    let seen = original.wait_until_whole(world, 3, HEAL_TIMEOUT * 2).await?;
     ensure!(seen.leader() != Some(&leader), "the member without its volume leads");
 
     store::set_reachable(world, &namespace, true).await?;
     archive_all(world, &original).await?;
-    let last = backed_up(world, &original).await?.repositories.remove(0).last_backup;
+    let last = wait_for_backup(world, &original).await?.repositories.remove(0).last_backup;
     ensure!(last == first, "the archive had a gap, which another backup closed: {last:?}");
     let copy = restore(world, &original, "copy", Value::Null).await?;
     let (kept, restored) = (sql(world, &original, SUM).await?, sql(world, &copy, SUM).await?);

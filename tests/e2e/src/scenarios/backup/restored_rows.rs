@@ -1,4 +1,4 @@
-//! Judges a restored database by the logs of the clients that wrote to the original.
+//! Checks a restored database against the logs of the clients that wrote to the original.
 
 use std::collections::BTreeSet;
 
@@ -10,29 +10,27 @@ pub(super) type Row = (String, i64);
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Line {
+enum WriterLogLine {
     Attempt { n: i64, outcome: String, began: u64, ended: u64 },
     Writer { writer: String, mode: String },
 }
 
-/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before it must exist, and rows attempted
-/// after it must not. Returns the number of required rows, and the violations.
+/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before it must exist, and rows
+/// attempted after it must not. Returns the number of required rows, and the violations.
 pub(super) fn compare(log: &str, restored: &BTreeSet<Row>, moment: u64) -> Result<(usize, Vec<String>)> {
     let (mut writer, mut acknowledged, mut wrong) = (None, 0, Vec::new());
     for (number, line) in log.lines().enumerate() {
         let line = serde_json::from_str(line);
         match line.with_context(|| format!("line {} of the client's log", number + 1))? {
-            Line::Writer { writer: name, mode } => writer = (mode != "read").then_some(name),
-            Line::Attempt { n, outcome, began, ended } => {
+            WriterLogLine::Writer { writer: name, mode } => writer = (mode != "read").then_some(name),
+            WriterLogLine::Attempt { n, outcome, began, ended } => {
                 let Some(writer) = &writer else { continue };
                 let is_there = restored.contains(&(writer.clone(), n));
                 if outcome == "ok" && ended < moment {
                     acknowledged += 1;
                     if !is_there {
-                        wrong.push(format!(
-                            "{writer} {n} is missing, acknowledged {} us before",
-                            moment - ended
-                        ));
+                        let earlier = moment - ended;
+                        wrong.push(format!("{writer} {n} is missing, acknowledged {earlier} us before"));
                     }
                 }
                 if began > moment && is_there {
@@ -66,7 +64,7 @@ mod tests {
 {"n": 1, "outcome": "ok", "began": 10, "ended": 20}"#;
 
     #[test]
-    fn what_was_acknowledged_before_is_there_and_nothing_from_after() {
+    fn earlier_acknowledged_rows_must_exist_and_later_rows_must_not() {
         let judge = |rows: &str| compare(LOG, &parse(rows).unwrap(), 40).unwrap();
         assert_eq!(judge("a|1\n"), (1, Vec::new()));
         assert_eq!(judge("a|1\na|2\na|3\n"), (1, Vec::new()), "doubtful, or under way at that moment");

@@ -1,18 +1,18 @@
 //! One cluster backs up to S3, Azure and GCS at once.
 //!
-//! Turned red by: a repository that waits for an unreachable one, WAL that is removed before every repository has it,
-//! a later repository without the history of the present timeline.
+//! This scenario fails if one repository waits for an unreachable one, WAL is removed before every repository
+//! has it, or a repository that is added later lacks the history file of the current timeline.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use api::conditions::types::BACKUP_HEALTHY;
 use serde_json::{Value, json};
 
 use super::{
-    archive_all, backed_up, begin_restore, expect_condition, expect_rows, sql, start_cluster, store,
+    archive_all, begin_restore, expect_condition, expect_rows, sql, start_cluster, store, wait_for_backup,
 };
-use crate::cluster::HEAL;
+use crate::cluster::HEAL_TIMEOUT;
 use crate::steps::set_secret;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// `only-for-tests` in Base64.
 const AZURE_KEY: &str = "b25seS1mb3ItdGVzdHM=";
@@ -25,19 +25,20 @@ const token = new URLSearchParams({...grant, sig}).toString();
 fetch('https://localhost:7070/matriarch/backups?restype=container&' + token, {method: 'PUT'})
   .then(answer => { require('assert').equal(answer.status, 201); console.log('?' + token); });";
 
-pub(crate) async fn use_three_stores(world: &World) -> Result<()> {
+pub(crate) async fn use_three_stores(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-stores", 2).await?;
     let namespace = &cluster.namespace;
     let (mut azure, gcs) = tokio::try_join!(start_azure(world, namespace), start_gcs(world, namespace))?;
-    // The other repositories are added when the history file of a new timeline is archived already.
-    let leader = cluster.look(world).await?.leader().context("nobody leads")?.to_owned();
+    // Fail over first, so that the new timeline's history file is archived before the other repositories are
+    // added.
+    let leader = cluster.leader(world).await?;
     cluster.delete_pod(world, &leader, None).await?;
-    cluster.whole(world, 2, HEAL).await?;
+    cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
     sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     archive_all(world, &cluster).await?;
     cluster.patch(world, &json!({"spec": {"backup": {"repositories": [store::s3(), azure, gcs]}}})).await?;
     expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "repository gcs").await?;
-    let first = backed_up(world, &cluster).await?.repositories.remove(0).last_backup;
+    let first = wait_for_backup(world, &cluster).await?.repositories.remove(0).last_backup;
 
     store::set_reachable(world, namespace, false).await?;
     for row in 2..=6 {
@@ -57,14 +58,15 @@ pub(crate) async fn use_three_stores(world: &World) -> Result<()> {
 
     store::set_reachable(world, namespace, true).await?;
     archive_all(world, &cluster).await?;
-    let last = backed_up(world, &cluster).await?.repositories.remove(0).last_backup;
+    let last = wait_for_backup(world, &cluster).await?.repositories.remove(0).last_backup;
     ensure!(last == first, "the archive had a gap, which another backup closed: {last:?}");
     restore("from-s3", store::s3()).await?;
     world.remove_namespace(namespace).await
 }
 
-/// Returns the repository, which uses the account's key. The Secret `azure-sas` has a shared access signature.
-async fn start_azure(world: &World, namespace: &str) -> Result<Value> {
+/// Starts the Azure emulator, and returns a repository that uses the account key. Also writes a shared access
+/// signature to the Secret `azure-sas`.
+async fn start_azure(world: &E2eWorld, namespace: &str) -> Result<Value> {
     let container = json!({
         "args": [
             "--blobHost", "0.0.0.0", "--blobPort", "7070", "--cert", "/tls/tls.crt", "--key", "/tls/tls.key",
@@ -87,8 +89,8 @@ async fn start_azure(world: &World, namespace: &str) -> Result<Value> {
     }}))
 }
 
-/// Returns the repository.
-async fn start_gcs(world: &World, namespace: &str) -> Result<Value> {
+/// Starts the GCS emulator, and returns a repository on it.
+async fn start_gcs(world: &E2eWorld, namespace: &str) -> Result<Value> {
     // The emulator does not check signatures, so any private key will do.
     let now = jiff::Timestamp::now();
     let signer =

@@ -1,7 +1,8 @@
-//! `bench backup`: a backup against pgBackRest run by hand, and pgbench with and without archiving.
+//! `bench backup`: compares a backup with pgBackRest run by hand, and pgbench with and without archiving.
 //!
-//! A machine whose speed changes must favour neither side. So the backups take turns in alternating order, and both
-//! pgbenches run at the same time. Their pods get equal shares of the processors, and archiving counts towards that share.
+//! Changes in the machine's speed must favor neither side. So the backups run in alternating order, and both
+//! pgbench runs happen at the same time. The two pods get equal CPU shares, and archiving counts toward its
+//! pod's share.
 
 use std::time::{Duration, Instant};
 
@@ -13,34 +14,34 @@ use kube::api::PostParams;
 use kube::runtime::wait::await_condition;
 use serde_json::json;
 
-use super::{archive_all, backed_up, backup, sql, store};
-use crate::cluster::{Cluster, FORM};
-use crate::world::World;
+use super::{archive_all, backup, sql, store, wait_for_backup};
+use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::world::E2eWorld;
 
-/// About 100 MB of rows that compress to a half.
-const ROWS: &str =
+/// Inserts about 100 MB of rows that compress to half their size.
+const INSERT_ROWS: &str =
     "INSERT INTO data SELECT (SELECT string_agg(md5((r + part)::text), '') FROM generate_series(1, 30) part)
     FROM (SELECT (random() * 1e15)::bigint AS r FROM generate_series(1, 100000)) seeds";
 /// Only a backup that hangs takes this long.
-const BOUND: Duration = Duration::from_secs(600);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// How much is added to the tables of pgbench before the backups.
+    /// How many megabytes of rows are added to the pgbench tables before the backups.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(100..=5000))]
     megabytes: u32,
-    /// Full backups of each side.
+    /// The number of full backups on each side.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     reps: u32,
-    /// Runs of pgbench on each side.
+    /// The number of pgbench runs on each side.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
-    /// How long each of these runs is. It should fill several segments.
+    /// The duration of each pgbench run. It should be long enough to fill several WAL segments.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
 }
 
-pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> {
+pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
@@ -49,37 +50,32 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
         let spec =
             json!({"instances": 1, "storage": {"size": "50Gi"}, "postgres": postgres, "backup": backup});
         let change = json!({"metadata": {"name": name}, "spec": spec});
-        let cluster = Cluster::from_example(world, &namespace, "minimal.yaml", &change).await?;
-        cluster.whole(world, 1, FORM).await?;
+        let cluster = Cluster::minimal(world, &namespace, &change).await?;
+        cluster.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
         run_in_member(world, &cluster, &["pgbench", "--username=postgres", "-iqs10", "app"]).await?;
         anyhow::Ok(cluster)
     };
     let (archived, plain) = (form("archived", Some(backup())).await?, form("plain", None).await?);
-    backed_up(world, &archived).await?;
+    wait_for_backup(world, &archived).await?;
     archive_all(world, &archived).await?;
-    // The first backup has made a checkpoint, after which full pages are logged. Both sides must begin alike.
+    // The first backup made a checkpoint, after which PostgreSQL logs full pages. Make a checkpoint on both
+    // sides, so that they start alike.
     for cluster in [&archived, &plain] {
         sql(world, cluster, "CHECKPOINT").await?;
     }
     let commits = compare(arguments.turns, async |_| {
-        tokio::try_join!(
-            pgbench(world, &archived, arguments.seconds),
-            pgbench(world, &plain, arguments.seconds)
-        )
+        let seconds = arguments.seconds;
+        tokio::try_join!(pgbench(world, &archived, seconds), pgbench(world, &plain, seconds))
     })
     .await?;
     plain.delete(world).await?;
 
     sql(world, &archived, "CREATE TABLE data (a text)").await?;
     for _ in 0..arguments.megabytes / 100 {
-        run_in_member(world, &archived, &["psql", "--username=postgres", "-c", ROWS, "app"]).await?;
+        run_in_member(world, &archived, &["psql", "--username=postgres", "-c", INSERT_ROWS, "app"]).await?;
     }
-    run_in_member(
-        world,
-        &archived,
-        &["psql", "--username=postgres", "-c", "VACUUM", "-c", "CHECKPOINT", "app"],
-    )
-    .await?;
+    let flush = ["psql", "--username=postgres", "-c", "VACUUM", "-c", "CHECKPOINT", "app"];
+    run_in_member(world, &archived, &flush).await?;
     archive_all(world, &archived).await?;
     let size = sql(world, &archived, "SELECT sum(pg_database_size(oid)) / 1e6 FROM pg_database").await?;
     let megabytes: f64 = size.trim().parse()?;
@@ -101,8 +97,8 @@ pub(crate) async fn measure(world: &World, arguments: &Arguments) -> Result<()> 
     Ok(())
 }
 
-/// Measures pairs of our rate and the peer's. Returns the cells of the table: the number of pairs, both
-/// medians, and the median share with the lowest and the highest one.
+/// Measures pairs of Matriarch's rate and the reference rate. Returns the cells of the table: the number of
+/// pairs, both medians, and the median, lowest and highest ratio.
 async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64)>) -> Result<String> {
     let (mut our_rates, mut peer_rates, mut shares) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..pairs {
@@ -116,14 +112,11 @@ async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64
         values.sort_by(f64::total_cmp);
         values[(values.len() - 1) / 2]
     });
-    Ok(format!(
-        "{pairs} | {our:.0} | {peer:.0} | {share:.1} ({:.1} to {:.1})",
-        shares[0],
-        shares[shares.len() - 1]
-    ))
+    let (lowest, highest) = (shares[0], shares[shares.len() - 1]);
+    Ok(format!("{pairs} | {our:.0} | {peer:.0} | {share:.1} ({lowest:.1} to {highest:.1})"))
 }
 
-async fn pgbench(world: &World, cluster: &Cluster, seconds: u32) -> Result<f64> {
+async fn pgbench(world: &E2eWorld, cluster: &Cluster, seconds: u32) -> Result<f64> {
     let time = format!("--time={seconds}");
     let command = ["pgbench", "--username=postgres", "--no-vacuum", "--client=8", &time, "app"];
     let report = run_in_member(world, cluster, &command).await?;
@@ -132,7 +125,7 @@ async fn pgbench(world: &World, cluster: &Cluster, seconds: u32) -> Result<f64> 
 }
 
 /// Returns when the object says `Completed`, so the time includes the operator and the API server.
-async fn request_backup(world: &World, cluster: &Cluster) -> Result<()> {
+async fn request_backup(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let (objects, name) =
         (world.api::<PostgresBackup>(&cluster.namespace), format!("full-{}", world.next_number()));
     let request =
@@ -141,13 +134,14 @@ async fn request_backup(world: &World, cluster: &Cluster) -> Result<()> {
     let is_complete = |object: Option<&PostgresBackup>| {
         object.and_then(|it| it.status.as_ref()?.phase) == Some(BackupPhase::Completed)
     };
-    let completed = tokio::time::timeout(BOUND, Box::pin(await_condition(objects, &name, is_complete))).await;
+    let completed =
+        tokio::time::timeout(BACKUP_TIMEOUT, Box::pin(await_condition(objects, &name, is_complete))).await;
     completed.context("the backup was not completed")??;
     Ok(())
 }
 
 /// Uses the agent's configuration, so that both sides compress and encrypt alike.
-async fn back_up_by_hand(world: &World, cluster: &Cluster) -> Result<()> {
+async fn back_up_by_hand(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let program = format!("{}/pgbackrest", paths::PGBACKREST);
     let configuration = format!("--config={}/pgbackrest/backup-main/pgbackrest.conf", paths::TLS);
     let command =
@@ -156,7 +150,7 @@ async fn back_up_by_hand(world: &World, cluster: &Cluster) -> Result<()> {
 }
 
 /// Uses kubectl, because these programs run longer than `faults::exec` allows.
-async fn run_in_member(world: &World, cluster: &Cluster, command: &[&str]) -> Result<String> {
+async fn run_in_member(world: &E2eWorld, cluster: &Cluster, command: &[&str]) -> Result<String> {
     let pod = names::pod(&cluster.name, 0);
     world.rig(&[&["kubectl", "exec", "-n", &cluster.namespace, &pod, "--"], command].concat()).await
 }

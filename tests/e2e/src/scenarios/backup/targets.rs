@@ -7,13 +7,14 @@ use api::conditions::types::READY;
 use serde_json::json;
 
 use super::{
-    archive_all, backed_up, begin_restore, expect_condition, expect_rows, restore, sql, start_cluster, store,
+    archive_all, begin_restore, expect_condition, expect_rows, restore, sql, start_cluster, store,
+    wait_for_backup,
 };
-use crate::world::World;
+use crate::world::E2eWorld;
 
-pub(crate) async fn restore_targets(world: &World) -> Result<()> {
+pub(crate) async fn restore_targets(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-targets", 1).await?;
-    let value = async |statement| anyhow::Ok(sql(world, &original, statement).await?.trim().to_owned());
+    let value = async |statement| sql(world, &original, statement).await;
     value("CREATE TABLE kept AS SELECT 1 AS a").await?;
     let lsn = value("SELECT pg_current_wal_insert_lsn()").await?;
     let xid = value("INSERT INTO kept VALUES (2) RETURNING pg_current_xact_id()").await?;
@@ -36,7 +37,7 @@ pub(crate) async fn restore_targets(world: &World) -> Result<()> {
     ensure!(table.trim().is_empty(), "the restore went on after the end of the backup");
     copy.delete(world).await?;
 
-    let uid = backed_up(world, &original).await?.cluster_uid;
+    let uid = wait_for_backup(world, &original).await?.cluster_uid;
     for (mistake, words) in [
         (json!({"clusterUid": "typo"}), &*uid),
         (json!({"target": {"time": "2020-01-01T00:00:00Z"}}), "the earliest time that can be restored is"),

@@ -1,31 +1,33 @@
-//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when their cluster is deleted.
+//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when their cluster is
+//! deleted.
 
 use anyhow::Result;
 use api::conditions::types;
 use serde_json::json;
 
-use super::{BACKUP, backed_up, expect_condition, expect_rows, request_backup, sql};
-use crate::cluster::{Cluster, FORM, merge};
+use super::{BACKUP_TIMEOUT, expect_condition, expect_rows, request_backup, sql, wait_for_backup};
+use crate::cluster::{Cluster, FORM_TIMEOUT, merge};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
-pub(crate) async fn use_volume(world: &World) -> Result<()> {
+pub(crate) async fn use_volume(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("backup-volume").await?;
-    let create = async |change| Cluster::from_example(world, &namespace, "minimal.yaml", &change).await;
+    let create = async |change| Cluster::minimal(world, &namespace, &change).await;
     let repository = json!({"name": "local", "volume": {"size": "1Gi"}, "retention": {"full": 1}});
     let mut change = json!({"spec": {"instances": 1, "deletionPolicy": "Delete", "backup": {"repositories": [repository]}}});
     let original = create(change.clone()).await?;
-    original.whole(world, 1, FORM).await?;
+    original.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
     expect_condition(world, &original, types::BACKUP_HEALTHY, "True", "lost with its disk").await?;
     sql(world, &original, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     let second = request_backup(world, &original, "second").await?;
-    wait::until("the first backup is removed", BACKUP, async || {
-        let left = backed_up(world, &original).await?.repositories.remove(0).backups.unwrap_or_default();
+    wait::until("the first backup is removed", BACKUP_TIMEOUT, async || {
+        let left =
+            wait_for_backup(world, &original).await?.repositories.remove(0).backups.unwrap_or_default();
         wait::when(left.iter().map(|it| &it.name).eq([&second.name]), || format!("{left:?}"))
     })
     .await?;
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
-    // The row is not archived yet, so the stop must do that.
+    // The row is not archived yet, so stopping the cluster must archive it.
     original.patch(world, &json!({"spec": {"instances": 0}})).await?;
     expect_condition(world, &original, types::READY, "False", "no member runs").await?;
 

@@ -1,4 +1,5 @@
-//! The connection pool of every driver recovers by itself after the pod of the primary was deleted under load.
+//! The connection pool of every driver recovers by itself after the pod of the primary was deleted under
+//! load.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::programs::{Programs, container};
-use crate::cluster::{FORM, HEAL};
+use super::programs::{DriverPod, container};
+use crate::cluster::{FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 const POD: &str = "pools";
 /// Timeout for the first write of every pool. Five runtimes start at once on half a CPU.
-const STARTED: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The programs give up after three minutes.
-const ENDED: Duration = Duration::from_secs(240);
+const END_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The pools that the programs in `tests/drivers` write through.
 const POOLS: [&str; 9] = [
@@ -30,54 +31,55 @@ const POOLS: [&str; 9] = [
     "sqlx",
 ];
 
-/// Fails if a failover causes an error that `docs/connect.md` does not list, a former primary still accepts writes, or
-/// an acknowledged write is lost.
-pub(crate) async fn recover(world: &World) -> Result<()> {
+/// Fails if a failover causes an error that `docs/connect.md` does not list, a former primary still accepts
+/// writes, or an acknowledged write is lost.
+pub(crate) async fn recover(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
-    let before = cluster.whole(world, 3, FORM).await?;
-    let pod = Programs::start(world, &cluster, POD, &[container(POD, &["pool"], &json!([]))]).await?;
-    wait::until("every pool has written", STARTED, async || {
+    let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let pod = DriverPod::start(world, &cluster, POD, &[container(POD, &["pool"], &json!([]))]).await?;
+    wait::until("every pool has written", START_TIMEOUT, async || {
         let lines = pod.log(POD).await?;
         let written = |pool: &&str| lines.lines().any(|line| line == format!("{pool}\tfirst\tok"));
         wait::when(POOLS.iter().all(written), || lines.clone())
     })
     .await?;
     cluster.delete_pod(world, &before.leader_pod()?.name, None).await?;
-    pod.end(ENDED).await?;
+    pod.wait_until_ended(END_TIMEOUT).await?;
     let lines = pod.log(POD).await?;
-    let uses = uses(&lines);
+    let recovered_pools = recovered_pools(&lines);
     world.say(format!("{:<16}{:>8}{:>14}", "pool", "writes", "longest (ms)"));
-    for (pool, written) in &uses {
+    for (pool, written) in &recovered_pools {
         world.say(format!("{pool:<16}{:>8}{:>14}", written.acknowledged, written.longest));
     }
-    let missing: Vec<_> = POOLS.iter().filter(|pool| !uses.contains_key(**pool)).collect();
+    let missing: Vec<_> = POOLS.iter().filter(|pool| !recovered_pools.contains_key(**pool)).collect();
     ensure!(
         missing.is_empty(),
         "{missing:?} did not recover, or lost writes; everything that was printed:\n{lines}"
     );
-    cluster.whole(world, 3, HEAL).await?;
+    cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     pod.delete().await
 }
 
 #[derive(Debug, PartialEq)]
-struct Use<'a> {
+struct PoolResult<'a> {
     acknowledged: &'a str,
     longest: &'a str,
 }
 
-/// The pools that recovered and whose acknowledged writes are all in the database, each once.
-fn uses(lines: &str) -> BTreeMap<&str, Use<'_>> {
+/// Returns the pools that recovered, and whose number of acknowledged writes matches the rows in the
+/// database.
+fn recovered_pools(lines: &str) -> BTreeMap<&str, PoolResult<'_>> {
     let fields: Vec<Vec<_>> = lines.lines().map(|line| line.split('\t').collect()).collect();
     let counted = |pool: &str, acknowledged: &str| {
         fields.iter().any(|fields| fields.as_slice() == [pool, "counted", acknowledged])
     };
-    let uses = fields.iter().filter_map(|fields| match fields.as_slice() {
+    let recovered_pools = fields.iter().filter_map(|fields| match fields.as_slice() {
         &[pool, "pool", "ok", acknowledged, longest] if counted(pool, acknowledged) => {
-            Some((pool, Use { acknowledged, longest }))
+            Some((pool, PoolResult { acknowledged, longest }))
         }
         _ => None,
     });
-    uses.collect()
+    recovered_pools.collect()
 }
 
 #[cfg(test)]
@@ -88,6 +90,9 @@ mod tests {
     fn a_pool_that_lost_a_write_or_gave_up_did_not_recover() {
         let lines = "a warning\nsqlx\tfirst\tok\nsqlx\tpool\tok\t12\t900\npgxpool\tpool\tok\t13\t900\n\
                      asyncpg\tpool\trefused\nsqlx\tcounted\t12\npgxpool\tcounted\t12\nasyncpg\tcounted\t5\n";
-        assert_eq!(uses(lines), BTreeMap::from([("sqlx", Use { acknowledged: "12", longest: "900" })]));
+        assert_eq!(
+            recovered_pools(lines),
+            BTreeMap::from([("sqlx", PoolResult { acknowledged: "12", longest: "900" })])
+        );
     }
 }

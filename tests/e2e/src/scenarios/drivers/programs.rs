@@ -1,4 +1,4 @@
-//! The pod with the programs of `tests/drivers`, with the connection Secret as an application has it.
+//! Runs the programs of `tests/drivers` in a pod that mounts the connection Secret like an application.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use kube::api::{Api, DeleteParams, LogParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::steps::restricted_pod_spec;
 use crate::wait;
-use crate::world::World;
+use crate::world::E2eWorld;
 
 /// The image that `cargo xtask images load --extra drivers` makes.
 const IMAGE: &str = "rig.test/drivers:dev";
 
-/// A pod that runs programs and ends.
-pub(super) struct Programs {
+pub(super) struct DriverPod {
     name: &'static str,
     pods: Api<Pod>,
 }
 
-impl Programs {
-    /// Starts these containers beside the cluster.
+impl DriverPod {
+    /// Starts a pod with these containers in the cluster's namespace.
     pub(super) async fn start(
-        world: &World,
+        world: &E2eWorld,
         cluster: &Cluster,
         name: &'static str,
         containers: &[Value],
@@ -32,40 +32,29 @@ impl Programs {
         let pods = world.api::<Pod>(&cluster.namespace);
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": name},
-            "spec": {
+            "spec": restricted_pod_spec(&json!({
                 "restartPolicy": "Never",
-                "automountServiceAccountToken": false,
-                "enableServiceLinks": false,
-                "securityContext": {
-                    "runAsNonRoot": true, "runAsUser": 999, "runAsGroup": 999, "fsGroup": 999,
-                    "seccompProfile": {"type": "RuntimeDefault"},
-                },
                 "containers": containers,
                 "volumes": [{"name": "app", "secret": {"secretName": names::app_secret(&cluster.name)}}],
-            }
+            }))
         }))?;
         pods.create(&PostParams::default(), &pod).await.with_context(|| format!("create the pod {name}"))?;
         Ok(Self { name, pods })
     }
 
-    /// Waits until every container has ended.
-    pub(super) async fn end(&self, bound: Duration) -> Result<()> {
-        wait::until(&format!("the programs of {} have ended", self.name), bound, async || {
+    pub(super) async fn wait_until_ended(&self, timeout: Duration) -> Result<()> {
+        wait::until(&format!("the programs of {} have ended", self.name), timeout, async || {
             let status = self.pods.get(self.name).await?.status.unwrap_or_default();
             let phase = status.phase.clone().unwrap_or_default();
             wait::when(phase == "Succeeded" || phase == "Failed", || format!("{status:?}"))
         })
-        .await?;
-        Ok(())
+        .await
     }
 
-    /// What a container has printed so far.
     pub(super) async fn log(&self, container: &str) -> Result<String> {
         let parameters = LogParams { container: Some(container.to_owned()), ..LogParams::default() };
-        self.pods
-            .logs(self.name, &parameters)
-            .await
-            .with_context(|| format!("read the log of {container} in {}", self.name))
+        let log = self.pods.logs(self.name, &parameters).await;
+        log.with_context(|| format!("read the log of {container} in {}", self.name))
     }
 
     pub(super) async fn delete(self) -> Result<()> {
@@ -74,7 +63,7 @@ impl Programs {
     }
 }
 
-/// A container that runs the programs with these arguments.
+/// Returns a container that runs the programs with these arguments.
 pub(super) fn container(name: &str, arguments: &[&str], environment: &Value) -> Value {
     json!({
         "name": name,
@@ -83,7 +72,7 @@ pub(super) fn container(name: &str, arguments: &[&str], environment: &Value) -> 
         "args": arguments,
         "env": [
             {"name": "SECRET", "value": "/app"},
-            // The documented line for node-postgres.
+            // The manual tells users of node-postgres to set this variable.
             {"name": "NODE_EXTRA_CA_CERTS", "value": "/app/ca.crt"},
         ],
         "envFrom": environment,
