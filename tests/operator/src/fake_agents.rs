@@ -1,8 +1,8 @@
-//! Simulates the kubelets and agents of one cluster: pods get addresses and become ready, one member leads, the record
-//! and the slices are written, and the instructions of the operator are followed.
+//! Simulates the kubelets and agents of one cluster: pods get addresses and become ready, one member leads,
+//! the record and the EndpointSlices are written, and the operator's requests are followed.
 //!
-//! The simulation is deterministic: a leader goes on leading while its pod may return, and changes only when the
-//! operator asks for that. So the same writes of an operator always end in the same state.
+//! The simulation is deterministic. A leader stays leader as long as its pod may return, and changes only
+//! when the operator requests a switchover. So the same writes of an operator always lead to the same state.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -18,7 +18,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::api::{Api, ListParams};
 use kubernetes::FieldManager;
 use kubernetes::endpoint_slices::{IpFamily, Route, Slices, Target};
 use kubernetes::pods::PodFacts;
@@ -26,15 +26,15 @@ use kubernetes::record::{RecordRead, Snapshot};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use crate::world::World;
+use crate::world::{POD, World};
 
-const PACE: Duration = Duration::from_millis(150);
+const STEP_INTERVAL: Duration = Duration::from_millis(150);
 /// An image with this in its name cannot be pulled.
 pub const MISSING_IMAGE: &str = "no-such";
 /// The scheduler's message for a pod that fits no node.
 pub const NO_NODE: &str = "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector.";
 
-/// The simulation, which ends when this is dropped.
+/// A running simulation. Dropping it stops the simulation.
 pub struct FakeAgents(JoinHandle<()>);
 
 impl Drop for FakeAgents {
@@ -49,16 +49,17 @@ impl FakeAgents {
         let (world, name) = (world.clone(), name.to_owned());
         Self(tokio::spawn(async move {
             loop {
-                // Ignore a turn that ends early, for example on a write conflict: the next reads all objects again.
+                // A step may end early, for example on a write conflict. That is harmless, because the next
+                // step reads all objects again.
                 let _ = Box::pin(take_turn(&world, &name)).await;
-                tokio::time::sleep(PACE).await;
+                tokio::time::sleep(STEP_INTERVAL).await;
             }
         }))
     }
 }
 
-/// Runs one step of the simulated kubelets and agents. Returns `None` if the step ends early, for example because an
-/// object is missing or the record had to be changed first.
+/// Runs one step of the simulated kubelets and agents. Returns `None` if the step ends early, for example
+/// because an object is missing or the record had to be changed first.
 pub async fn take_turn(world: &World, name: &str) -> Option<()> {
     let set = world.calls.get::<StatefulSet>(&world.namespace, &names::stateful_set(name)).await.ok()??;
     let cluster = world.calls.get::<PostgresCluster>(&world.namespace, name).await.ok()??;
@@ -67,7 +68,7 @@ pub async fn take_turn(world: &World, name: &str) -> Option<()> {
     }
     let pods = world.pods(name).await;
     for pod in &pods {
-        run(world, pod).await;
+        play_kubelet(world, pod).await;
     }
     let settings = world.calls.get::<ConfigMap>(&world.namespace, &names::settings(name)).await.ok()??;
     let settings = MemberSettings::from_json(settings.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()?;
@@ -77,7 +78,7 @@ pub async fn take_turn(world: &World, name: &str) -> Option<()> {
         .filter(|pod| pod.ready == Some(true) && !pod.terminating && settings.members.contains_key(&pod.name))
         .collect();
     let RecordRead::Known(there) = world.record(name).await else { return None };
-    let record = next(name, there.record(), &ready, &settings)?;
+    let record = next_record(name, there.record(), &ready, &settings)?;
     if record != *there.record() {
         world.records(name).swap(&there, &record).await;
         return None;
@@ -86,11 +87,12 @@ pub async fn take_turn(world: &World, name: &str) -> Option<()> {
     let leader = record.leader.as_ref()?.name.0.clone();
     let status = cluster.status.unwrap_or_default();
     let epoch = i64::try_from(record.epoch.0).ok();
-    let said = |name: &String| {
+    let has_reported = |name: &String| {
         let there = status.members.iter().find(|member| member.name == *name);
         there.is_some_and(|member| member.observed_generation == Some(settings.generation))
     };
-    if (status.master.as_ref(), status.epoch) != (Some(&leader), epoch) || !settings.members.keys().all(said)
+    if (status.master.as_ref(), status.epoch) != (Some(&leader), epoch)
+        || !settings.members.keys().all(has_reported)
     {
         let parameters = |name: &String| json!({"name": name, "pendingRestart": false, "observedGeneration": settings.generation});
         let members: Vec<_> = settings.members.keys().map(parameters).collect();
@@ -103,7 +105,7 @@ pub async fn take_turn(world: &World, name: &str) -> Option<()> {
 }
 
 /// Does the work of the kubelet: gives a pod its address, and reports whether its image could be pulled.
-async fn run(world: &World, pod: &Pod) {
+async fn play_kubelet(world: &World, pod: &Pod) {
     let facts = PodFacts::of(pod).unwrap();
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let image = container.image.clone().unwrap_or_default();
@@ -114,28 +116,24 @@ async fn run(world: &World, pod: &Pod) {
     if !has_node(world, pod).await {
         let condition =
             json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": NO_NODE});
-        let status = json!({"status": {"phase": "Pending", "conditions": [condition]}});
-        let _ = world
-            .api::<Pod>()
-            .patch_status(&facts.name, &PatchParams::default(), &Patch::Merge(&status))
-            .await;
+        let status = json!({"phase": "Pending", "conditions": [condition]});
+        let _ = world.merge_status(&POD, &facts.name, &status).await;
         return;
     }
     let address = address(&facts.uid);
     let waiting = json!({"waiting": {"reason": "ErrImagePull", "message": "not found"}});
     let running = json!({"running": {}});
-    let status = json!({"status": {
+    let status = json!({
         "phase": if bad { "Pending" } else { "Running" },
         "podIP": address, "podIPs": [{"ip": address}],
         "conditions": [{"type": "Ready", "status": if bad { "False" } else { "True" }}],
         "containerStatuses": [{"name": container.name, "image": image, "imageID": "", "ready": !bad,
             "restartCount": 0, "state": if bad { waiting } else { running }}],
-    }});
-    let api = world.api::<Pod>();
-    let _ = api.patch_status(&facts.name, &PatchParams::default(), &Patch::Merge(&status)).await;
+    });
+    let _ = world.merge_status(&POD, &facts.name, &status).await;
 }
 
-/// The scheduler's part: a pod with a selector waits for a node that fits, any other pod does not.
+/// Simulates the scheduler. A pod with a node selector needs a matching node, and any other pod needs none.
 async fn has_node(world: &World, pod: &Pod) -> bool {
     let Some(selector) = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref()) else { return true };
     let labels: Vec<String> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -144,7 +142,7 @@ async fn has_node(world: &World, pod: &Pod) -> bool {
     fitting.is_ok_and(|fitting| !fitting.items.is_empty())
 }
 
-/// An address that no other pod has.
+/// Derives a pod's address from a hash of its UID, so that pods get different addresses.
 pub fn address(uid: &str) -> Ipv4Addr {
     let bits =
         uid.bytes().fold(0xcbf2_9ce4_u32, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -157,7 +155,12 @@ fn member(name: &str) -> MemberId {
 }
 
 /// Returns the desired record, which may equal the current one, or `None` if no ready pod may lead.
-fn next(cluster: &str, record: &Record, ready: &[PodFacts], settings: &MemberSettings) -> Option<Record> {
+fn next_record(
+    cluster: &str,
+    record: &Record,
+    ready: &[PodFacts],
+    settings: &MemberSettings,
+) -> Option<Record> {
     let away = &settings.handover_away;
     let pod_of = |name: &str| ready.iter().find(|pod| pod.name == name);
     let leads = record.leader.as_ref().map_or_else(|| names::pod(cluster, 0), |leader| leader.name.0.clone());
@@ -165,7 +168,7 @@ fn next(cluster: &str, record: &Record, ready: &[PodFacts], settings: &MemberSet
     let leader = match pod_of(&leads) {
         Some(_) if away.contains(&leads) => successor().or(pod_of(&leads)),
         Some(pod) => Some(pod),
-        // The leader may return, unless the operator asks for a switchover.
+        // Wait for the leader's pod to return, unless the operator requests a switchover.
         None if away.contains(&leads) => successor(),
         None => None,
     }?;
@@ -216,7 +219,6 @@ async fn publish(
     }
 }
 
-/// A pod as a target of a route.
 pub fn target(pod: &PodFacts) -> Target {
     Target {
         pod: pod.name.clone(),
@@ -227,7 +229,7 @@ pub fn target(pod: &PodFacts) -> Target {
     }
 }
 
-/// The route of a Service of a cluster, as its agents write it.
+/// Returns the route of one of the cluster's Services, as its agents would write it.
 pub fn route(cluster: &PostgresCluster, service: &str) -> Route {
     Route {
         namespace: cluster.namespace().unwrap(),

@@ -1,5 +1,5 @@
-//! What tests and benchmarks of the operator share: an API server without nodes, a namespace in it, and simulated
-//! kubelets and agents.
+//! Shared code of the operator's tests and benchmarks: a namespace in an API server without nodes, and
+//! simulated kubelets and agents.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,52 +1,42 @@
-//! Waits for a condition with a bound. The error says what was seen last.
+//! Polls a condition until a timeout. The panic message says what was seen last.
 
 use std::fmt::Debug;
-use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// The usual bound. Only a test that hangs takes this long.
-pub const BOUND: Duration = Duration::from_secs(60);
-/// The pause between two checks.
-const PACE: Duration = Duration::from_millis(100);
+/// The default timeout. Only a test that hangs takes this long.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Checks until `look` returns `Ok`. The last `Err` says what was seen instead.
-pub async fn until<T, E, F>(what: &str, look: impl FnMut() -> F) -> T
-where
-    E: Debug,
-    F: Future<Output = Result<T, E>>,
-{
-    until_within(BOUND, what, look).await
+/// Repeats `check` until it returns `Ok`. An `Err` describes what was seen instead.
+pub async fn until<T, E: Debug>(what: &str, check: impl AsyncFnMut() -> Result<T, E>) -> T {
+    until_within(TIMEOUT, what, check).await
 }
 
-/// Like [`until`] with another bound.
-pub async fn until_within<T, E, F>(bound: Duration, what: &str, mut look: impl FnMut() -> F) -> T
-where
-    E: Debug,
-    F: Future<Output = Result<T, E>>,
-{
+/// Like [`until`], with another timeout.
+pub async fn until_within<T, E: Debug>(
+    timeout: Duration,
+    what: &str,
+    mut check: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
     let started = Instant::now();
     loop {
-        match look().await {
+        match check().await {
             Ok(seen) => return seen,
-            Err(seen) if started.elapsed() > bound => {
-                panic!("{what} did not come about within {bound:?}; seen: {seen:#?}")
+            Err(seen) if started.elapsed() > timeout => {
+                panic!("{what} was not reached within {timeout:?}; seen: {seen:#?}")
             }
-            Err(_) => tokio::time::sleep(PACE).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Checks again and again during this time; the first `Err` is a failure.
-pub async fn always<E, F>(during: Duration, what: &str, mut look: impl FnMut() -> F)
-where
-    E: Debug,
-    F: Future<Output = Result<(), E>>,
-{
+/// Repeats `check` for this long, and panics at the first `Err`.
+pub async fn always<E: Debug>(during: Duration, what: &str, mut check: impl AsyncFnMut() -> Result<(), E>) {
     let started = Instant::now();
     while started.elapsed() < during {
-        if let Err(seen) = look().await {
-            panic!("{what} was no longer so after {:?}: {seen:#?}", started.elapsed());
+        if let Err(seen) = check().await {
+            panic!("{what} stopped being true after {:?}: {seen:#?}", started.elapsed());
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -12,28 +12,27 @@ use kube::core::GroupVersionKind;
 use kube::discovery::ApiResource;
 use kube::{Client, Config, ResourceExt as _};
 use kubernetes::client::{for_calls, for_watches};
-use kubernetes::record::{RecordRead, RecordStore};
+use kubernetes::record::{RecordRead, RecordStore, Snapshot};
 use kubernetes::{Calls, Object};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use crate::wait;
 
-/// The variable that names the API server.
+/// The environment variable with the path of the API server's kubeconfig.
 pub const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
-pub const CALL: Duration = Duration::from_secs(10);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The identity of the operator under test. It has only the rights that the chart gives it.
 pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-operator";
 
 /// One test's view of the API server.
 #[derive(Clone)]
 pub struct World {
-    /// Calls as the administrator.
+    /// API calls with administrator rights, unless the value came from [`Self::as_user`].
     pub calls: Calls,
     pub namespace: String,
 }
 
-/// The connection of an administrator to the API server.
 pub async fn administrator_config() -> Config {
     let path = std::env::var_os(KUBECONFIG).map(PathBuf::from);
     let path = path.unwrap_or_else(|| {
@@ -43,12 +42,11 @@ pub async fn administrator_config() -> Config {
     Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.expect("a kubeconfig")
 }
 
-/// The connection of the operator under test.
 pub async fn operator_config() -> Config {
     config_of(IDENTITY).await
 }
 
-/// The connection of another user, with the rights of that user.
+/// Returns a configuration that impersonates `user`.
 async fn config_of(user: &str) -> Config {
     let mut config = administrator_config().await;
     config.auth_info.impersonate = Some(user.to_owned());
@@ -62,64 +60,97 @@ pub fn tree() -> PathBuf {
 }
 
 impl World {
-    /// A new namespace whose name begins with `name`.
+    /// Creates a namespace whose name begins with `name`. The first call also installs the CRDs, RBAC and
+    /// policies.
     pub async fn new(name: &str) -> Self {
         static INSTALLED: OnceCell<()> = OnceCell::const_new();
         let config = administrator_config().await;
-        let client = Client::try_from(for_calls(config, CALL)).expect("a client");
+        let client = Client::try_from(for_calls(config, CALL_TIMEOUT)).expect("a client");
         INSTALLED.get_or_init(|| install(client.clone())).await;
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"generateName": format!("{name}-")}})).unwrap();
         let made = Api::all(client.clone()).create(&PostParams::default(), &namespace).await.unwrap();
-        Self { calls: Calls::new(client, CALL), namespace: made.name_any() }
+        Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: made.name_any() }
     }
 
-    /// The same namespace with the rights of another user.
+    /// Returns a view of the same namespace with the rights of another user.
     pub async fn as_user(&self, user: &str) -> Self {
-        let client = Client::try_from(for_calls(config_of(user).await, CALL)).expect("a client");
-        Self { calls: Calls::new(client, CALL), namespace: self.namespace.clone() }
+        let client = Client::try_from(for_calls(config_of(user).await, CALL_TIMEOUT)).expect("a client");
+        Self { calls: Calls::new(client, CALL_TIMEOUT), namespace: self.namespace.clone() }
     }
 
-    /// The same namespace with the rights of a ServiceAccount in it.
+    /// Returns a view of the same namespace with the rights of a ServiceAccount in it.
     pub async fn as_account(&self, name: &str) -> Self {
         self.as_user(&format!("system:serviceaccount:{}:{name}", self.namespace)).await
     }
 
-    pub async fn uid(&self) -> String {
+    pub async fn namespace_uid(&self) -> String {
         let all = Api::<Namespace>::all(self.calls.client().clone());
         all.get(&self.namespace).await.unwrap().uid().unwrap()
     }
 
-    /// Objects of one kind in the namespace.
     pub fn api<K: Object>(&self) -> Api<K> {
         Api::namespaced(self.calls.client().clone(), &self.namespace)
     }
 
-    /// Objects of one kind, untyped.
-    pub fn dynamic(&self, kind: &Kind) -> Api<DynamicObject> {
+    pub fn dynamic(&self, kind: &ResourceKind) -> Api<DynamicObject> {
         Api::namespaced_with(self.calls.client().clone(), &self.namespace, &kind.resource())
     }
 
-    /// All objects of one kind, untyped.
-    pub async fn all(&self, kind: &Kind) -> Vec<Value> {
+    pub async fn all(&self, kind: &ResourceKind) -> Vec<Value> {
         let list = self.dynamic(kind).list(&ListParams::default()).await.unwrap();
         list.items.into_iter().map(|object| serde_json::to_value(object).unwrap()).collect()
     }
 
-    /// One object, untyped.
-    pub async fn get(&self, kind: &Kind, name: &str) -> Option<Value> {
+    pub async fn get(&self, kind: &ResourceKind, name: &str) -> Option<Value> {
         let object = self.dynamic(kind).get_opt(name).await.unwrap();
         object.map(|object| serde_json::to_value(object).unwrap())
     }
 
-    pub async fn delete(&self, kind: &Kind, name: &str) {
+    pub async fn delete(&self, kind: &ResourceKind, name: &str) {
         self.dynamic(kind).delete(name, &DeleteParams::default()).await.unwrap();
     }
 
-    /// A merge patch.
-    pub async fn merge(&self, kind: &Kind, name: &str, patch: &Value) {
+    /// Applies a merge patch to an object.
+    pub async fn merge(&self, kind: &ResourceKind, name: &str, patch: &Value) {
         let api = self.dynamic(kind);
         api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+    }
+
+    pub async fn merge_status(&self, kind: &ResourceKind, name: &str, status: &Value) -> kube::Result<()> {
+        let patch = Patch::Merge(json!({"status": status}));
+        self.dynamic(kind).patch_status(name, &PatchParams::default(), &patch).await.map(drop)
+    }
+
+    pub async fn create_object(&self, kind: &ResourceKind, object: Value) {
+        let object: DynamicObject = serde_json::from_value(object).unwrap();
+        self.dynamic(kind).create(&PostParams::default(), &object).await.unwrap();
+    }
+
+    /// Returns the UID of an object, or `None` if the object does not exist.
+    pub async fn object_uid(&self, kind: &ResourceKind, name: &str) -> Option<String> {
+        self.dynamic(kind).get_opt(name).await.unwrap()?.uid()
+    }
+
+    pub async fn wait_for_object(&self, kind: &ResourceKind, name: &str) {
+        let what = format!("{} {name} exists", kind.kind);
+        wait::until(&what, async || self.get(kind, name).await.map(drop).ok_or("missing")).await;
+    }
+
+    /// Waits until the object exists with another UID than `old`.
+    pub async fn wait_for_replacement(&self, kind: &ResourceKind, name: &str, old: Option<String>) {
+        wait::until(&format!("another {} {name}", kind.kind), async || {
+            let uid = self.object_uid(kind, name).await;
+            if uid.is_some() && uid != old { Ok(()) } else { Err(uid) }
+        })
+        .await;
+    }
+
+    pub async fn wait_until_gone(&self, kind: &ResourceKind, name: &str) {
+        wait::until(&format!("{} {name} is gone", kind.kind), async || {
+            self.get(kind, name).await.map_or(Ok(()), |there| Err(there["metadata"].clone()))
+        })
+        .await;
     }
 
     /// Creates a cluster with this spec.
@@ -129,19 +160,17 @@ impl World {
             .await
     }
 
-    /// Creates a cluster from a manifest.
     pub async fn create_from_manifest(&self, manifest: &Value) -> PostgresCluster {
         let cluster: PostgresCluster = serde_json::from_value(manifest.clone()).unwrap();
         self.api().create(&PostParams::default(), &cluster).await.unwrap()
     }
 
-    /// A merge patch on a cluster's spec.
+    /// Applies a merge patch to a cluster's spec.
     pub async fn edit(&self, name: &str, spec: Value) -> PostgresCluster {
         let patch = json!({"spec": spec});
         self.api().patch(name, &PatchParams::default(), &Patch::Merge(&patch)).await.unwrap()
     }
 
-    /// The cluster, which must be there.
     pub async fn cluster(&self, name: &str) -> PostgresCluster {
         self.api().get(name).await.unwrap()
     }
@@ -150,17 +179,17 @@ impl World {
         self.cluster(name).await.status.unwrap_or_default()
     }
 
-    /// One condition: status, reason, message.
+    /// Returns the status, reason and message of a condition, or empty strings if it is missing.
     pub async fn condition(&self, name: &str, type_: &str) -> (String, String, String) {
         let status = self.status(name).await;
         let found = status.conditions.into_iter().find(|condition| condition.type_ == type_);
         found.map_or_else(<_>::default, |found| (found.status, found.reason, found.message))
     }
 
-    /// Waits until a condition has this status, and its message contains every piece.
+    /// Waits until a condition has this status, and every piece is its reason or a part of its message.
     pub async fn wait_for_condition(&self, name: &str, type_: &str, status: &str, pieces: &[&str]) -> String {
         let what = format!("{type_}={status} with {pieces:?}");
-        wait::until(&what, || async {
+        wait::until(&what, async || {
             let (is, reason, message) = self.condition(name, type_).await;
             let fits = is == status && pieces.iter().all(|piece| message.contains(piece) || reason == *piece);
             if fits { Ok(message) } else { Err((is, reason, message)) }
@@ -168,10 +197,10 @@ impl World {
         .await
     }
 
-    /// Waits until the cluster is healthy in its newest generation: all members are ready, all standbys are in the
-    /// electorate, and no change is in progress.
+    /// Waits until the cluster is healthy in its newest generation: all members are ready, all standbys are
+    /// in the electorate, and no change is in progress.
     pub async fn wait_until_healthy(&self, name: &str) -> PostgresCluster {
-        wait::until("a healthy cluster", || async {
+        wait::until("a healthy cluster", async || {
             let cluster = self.cluster(name).await;
             let status = cluster.status.clone().unwrap_or_default();
             let current = status.observed_generation == cluster.metadata.generation;
@@ -185,12 +214,32 @@ impl World {
         .await
     }
 
-    /// The pods of a cluster, in order.
+    /// Returns the pods of a cluster, sorted by name.
     pub async fn pods(&self, cluster: &str) -> Vec<Pod> {
         let selector = names::labels::pool_selector_text(cluster, names::DEFAULT_POOL);
         let mut pods = self.calls.list::<Pod>(&self.namespace, &selector).await.unwrap();
         pods.sort_by_key(kube::ResourceExt::name_any);
         pods
+    }
+
+    pub async fn pod_uids(&self, cluster: &str) -> Vec<Option<String>> {
+        self.pods(cluster).await.iter().map(kube::ResourceExt::uid).collect()
+    }
+
+    pub async fn wait_for_record(&self, cluster: &str) -> Snapshot {
+        wait::until("the record", async || match self.record(cluster).await {
+            RecordRead::Known(record) => Ok(record),
+            other => Err(other),
+        })
+        .await
+    }
+
+    pub async fn assert_record_stays_missing(&self, cluster: &str, during: Duration) {
+        wait::always(during, "no record", async || match self.record(cluster).await {
+            RecordRead::Missing | RecordRead::Awaited(_) => Ok(()),
+            other => Err(other),
+        })
+        .await;
     }
 
     pub async fn record(&self, cluster: &str) -> RecordRead {
@@ -204,15 +253,15 @@ impl World {
 
 /// A kind of object, for untyped access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kind {
-    /// Such as `apps`; empty for the core group.
+pub struct ResourceKind {
+    /// The API group, such as `apps`. It is empty for the core group.
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,
     pub plural: &'static str,
 }
 
-impl Kind {
+impl ResourceKind {
     const fn new(
         group: &'static str,
         version: &'static str,
@@ -228,23 +277,29 @@ impl Kind {
     }
 }
 
-pub const CLUSTER: Kind = Kind::new("matriarch.dev", "v1alpha1", "PostgresCluster", "postgresclusters");
-pub const SERVICE_ACCOUNT: Kind = Kind::new("", "v1", "ServiceAccount", "serviceaccounts");
-pub const ROLE: Kind = Kind::new("rbac.authorization.k8s.io", "v1", "Role", "roles");
-pub const ROLE_BINDING: Kind = Kind::new("rbac.authorization.k8s.io", "v1", "RoleBinding", "rolebindings");
-pub const SECRET: Kind = Kind::new("", "v1", "Secret", "secrets");
-pub const SERVICE: Kind = Kind::new("", "v1", "Service", "services");
-pub const CONFIG_MAP: Kind = Kind::new("", "v1", "ConfigMap", "configmaps");
-pub const LEASE: Kind = Kind::new("coordination.k8s.io", "v1", "Lease", "leases");
-pub const SLICE: Kind = Kind::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices");
-pub const BUDGET: Kind = Kind::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets");
-pub const NETWORK_POLICY: Kind = Kind::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies");
-pub const STATEFUL_SET: Kind = Kind::new("apps", "v1", "StatefulSet", "statefulsets");
-pub const CLAIM: Kind = Kind::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims");
-pub const POD: Kind = Kind::new("", "v1", "Pod", "pods");
+pub const CLUSTER: ResourceKind =
+    ResourceKind::new("matriarch.dev", "v1alpha1", "PostgresCluster", "postgresclusters");
+pub const SERVICE_ACCOUNT: ResourceKind = ResourceKind::new("", "v1", "ServiceAccount", "serviceaccounts");
+pub const ROLE: ResourceKind = ResourceKind::new("rbac.authorization.k8s.io", "v1", "Role", "roles");
+pub const ROLE_BINDING: ResourceKind =
+    ResourceKind::new("rbac.authorization.k8s.io", "v1", "RoleBinding", "rolebindings");
+pub const SECRET: ResourceKind = ResourceKind::new("", "v1", "Secret", "secrets");
+pub const SERVICE: ResourceKind = ResourceKind::new("", "v1", "Service", "services");
+pub const CONFIG_MAP: ResourceKind = ResourceKind::new("", "v1", "ConfigMap", "configmaps");
+pub const LEASE: ResourceKind = ResourceKind::new("coordination.k8s.io", "v1", "Lease", "leases");
+pub const SLICE: ResourceKind =
+    ResourceKind::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices");
+pub const BUDGET: ResourceKind =
+    ResourceKind::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets");
+pub const NETWORK_POLICY: ResourceKind =
+    ResourceKind::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies");
+pub const STATEFUL_SET: ResourceKind = ResourceKind::new("apps", "v1", "StatefulSet", "statefulsets");
+pub const CLAIM: ResourceKind =
+    ResourceKind::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims");
+pub const POD: ResourceKind = ResourceKind::new("", "v1", "Pod", "pods");
 
 /// Every kind of object that a cluster consists of.
-pub const KINDS: [Kind; 14] = [
+pub const KINDS: [ResourceKind; 14] = [
     CLUSTER,
     SERVICE_ACCOUNT,
     ROLE,
@@ -261,8 +316,8 @@ pub const KINDS: [Kind; 14] = [
     POD,
 ];
 
-/// Installs the definitions, the rights of the operator and the admission policies as the charts have them, and waits
-/// until all are in force.
+/// Installs the CRDs, the operator's RBAC and the admission policies from the charts, and waits until all are
+/// in effect.
 async fn install(client: Client) {
     let params = PatchParams::apply("tests").force();
     for entry in std::fs::read_dir(tree().join("crds")).unwrap() {
@@ -270,7 +325,7 @@ async fn install(client: Client) {
         let crd: CustomResourceDefinition = serde_yaml::from_str(&text).unwrap();
         let api = Api::<CustomResourceDefinition>::all(client.clone());
         api.patch(&crd.name_any(), &params, &Patch::Apply(&crd)).await.expect("the definition is accepted");
-        wait::until("an established definition", || async {
+        wait::until("an established definition", async || {
             let there = api.get(&crd.name_any()).await.map_err(|error| error.to_string())?;
             let conditions = there.status.and_then(|status| status.conditions).unwrap_or_default();
             let is = |type_: &str| {
@@ -290,23 +345,21 @@ async fn install(client: Client) {
     }
     let operator = Client::try_from(for_watches(operator_config().await)).expect("a client");
     let clusters = Api::<PostgresCluster>::all(operator);
-    wait::until("the operator's rights", || async {
+    wait::until("the operator's rights", async || {
         clusters.list(&ListParams::default()).await.map(drop).map_err(|error| error.to_string())
     })
     .await;
     let maps = Api::<ConfigMap>::namespaced(clusters.into_client(), "default");
-    let strange: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "strange"}})).unwrap();
+    let foreign: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "strange"}})).unwrap();
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
-    wait::until("the admission policies", || async {
-        match maps.create(&dry_run, &strange).await {
-            Err(kube::Error::Api(status)) if status.message.contains("ValidatingAdmissionPolicy") => Ok(()),
-            other => Err(other.map(drop)),
-        }
+    wait::until("the admission policies", async || match maps.create(&dry_run, &foreign).await {
+        Err(kube::Error::Api(status)) if status.message.contains("ValidatingAdmissionPolicy") => Ok(()),
+        other => Err(other.map(drop)),
     })
     .await;
 }
 
-/// The cluster-wide rights and policies, as Helm renders them from the chart.
+/// Renders the chart with Helm, and returns its cluster-wide RBAC objects and admission policies.
 fn cluster_wide() -> Vec<Value> {
     let helm = std::env::var_os("MATRIARCH_HELM").unwrap_or_else(|| "helm".into());
     let rendered = std::process::Command::new(helm)

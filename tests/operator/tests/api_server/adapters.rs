@@ -1,24 +1,20 @@
 //! Checks the assumptions of the adapters in `crates/kubernetes` against a real API server.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use ha::{Boot, Epoch, Record};
-use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{ConfigMap, Pod},
-    },
-    apimachinery::pkg::apis::meta::v1::OwnerReference,
-};
-use kubernetes::{
-    ErrorClass, FieldManager,
-    client::for_watches,
-    delete::{Deleted, Deletion},
-    endpoint_slices::{IpFamily, Published, Route, Slices, Target},
-    labels::{Labelled, Role, set_role},
-    record::{Created, RecordRead, RecordStore, Swapped},
-    watch::{Lookup, Watch},
-};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kubernetes::client::for_watches;
+use kubernetes::delete::{Deleted, Deletion};
+use kubernetes::endpoint_slices::{IpFamily, Published, Route, Slices, Target};
+use kubernetes::labels::{Labelled, Role, set_role};
+use kubernetes::record::{Created, RecordRead, RecordStore, Swapped};
+use kubernetes::watch::{Lookup, Watch};
+use kubernetes::{ErrorClass, FieldManager};
 use serde_json::json;
-use std::{collections::BTreeMap, time::Duration};
 
 use crate::world::{World, administrator_config};
 
@@ -63,11 +59,8 @@ async fn labels_and_deletions_are_for_one_pod_only() {
     assert_eq!(set, Labelled::OtherPod);
     assert_eq!(set_role(&calls, namespace, name, &uid, Some(Role::Master)).await.unwrap(), Labelled::Set);
     assert_eq!(set_role(&calls, namespace, "no-such-pod", &uid, None).await.unwrap(), Labelled::OtherPod);
-    assert_eq!(
-        calls.delete(&pod, Deletion::UNCHANGED).await.unwrap(),
-        Deleted::Changed,
-        "the label changed it"
-    );
+    let deleted = calls.delete(&pod, Deletion::UNCHANGED).await.unwrap();
+    assert_eq!(deleted, Deleted::Changed, "the label changed it");
     let mut stranger = pod.clone();
     stranger.metadata.uid = Some(other.into());
     assert_eq!(calls.delete(&stranger, Deletion::SAME).await.unwrap(), Deleted::Changed);
@@ -90,7 +83,7 @@ async fn a_slice_passes_validation_and_keeps_its_epoch() {
             kind: "Namespace".into(),
             name: namespace.into(),
             // The owner must exist, or the garbage collector deletes the slice.
-            uid: world.uid().await,
+            uid: world.namespace_uid().await,
             ..OwnerReference::default()
         },
         labels: BTreeMap::new(),
@@ -134,7 +127,7 @@ async fn a_status_of_another_object_is_refused() {
 }
 
 #[tokio::test]
-async fn a_named_watch_tells_changes_and_absence() {
+async fn a_named_watch_reports_changes_and_absence() {
     let world = World::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let watches = kube::Client::try_from(for_watches(administrator_config().await)).unwrap();
@@ -150,10 +143,10 @@ async fn a_named_watch_tells_changes_and_absence() {
     let mut last = None;
     for value in ["a", "b"] {
         last = Some(calls.apply(FieldManager::OPERATOR, &map(value)).await.unwrap());
-        let told = seen.wait_for(|seen| {
+        let changed = seen.wait_for(|seen| {
             matches!(seen.lookup(name), Lookup::Known(map) if map.data.as_ref().is_some_and(|data| data["k"] == value))
         });
-        tokio::time::timeout(Duration::from_secs(2), told).await.unwrap().unwrap();
+        tokio::time::timeout(Duration::from_secs(2), changed).await.unwrap().unwrap();
     }
     calls.delete(&last.unwrap(), Deletion::UNCHANGED).await.unwrap();
     let gone = seen.wait_for(|seen| seen.lookup(name) == Lookup::Missing);

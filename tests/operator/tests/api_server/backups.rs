@@ -1,4 +1,5 @@
-//! Each backup that the leader reports gets a PostgresBackup, and creating a PostgresBackup requests a backup.
+//! Each backup that the leader reports gets a PostgresBackup, and creating a PostgresBackup requests a
+//! backup.
 //!
 //! Fails if the operator may not create PostgresBackups, or if the admission policy lets it request backups.
 
@@ -7,20 +8,18 @@ use api::backups::{BackupPhase, BackupRequest};
 use api::names;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams, PostParams};
+use kubernetes::FieldManager;
 use kubernetes::events::EventRecorder;
-use kubernetes::{Calls, FieldManager};
 use operator::backups::{BackupsContext, reconcile_backups};
 use operator::metrics::Metrics;
 use serde_json::{Value, json};
 
-use crate::policies::formed;
-use crate::world::{self, CALL, IDENTITY, World, operator_config};
+use crate::fixtures::cluster_without_agents;
+use crate::world::{self, IDENTITY, World};
 
-/// The context of an operator with the rights that the chart grants.
-pub(crate) async fn context() -> BackupsContext {
-    let client =
-        kube::Client::try_from(kubernetes::client::for_calls(operator_config().await, CALL)).unwrap();
-    let calls = Calls::new(client, CALL);
+/// Returns the context of an operator with the rights that the chart grants.
+pub(crate) async fn context(world: &World) -> BackupsContext {
+    let calls = world.as_user(IDENTITY).await.calls;
     BackupsContext::new(calls.clone(), EventRecorder::new(calls, "operator", "test"), Metrics::default())
 }
 
@@ -31,9 +30,8 @@ pub(crate) async fn report(world: &World, backup: &Value) {
     world.calls.apply_status(FieldManager::AGENT_STATUS, &cluster, &status).await.unwrap();
 }
 
-fn request(name: &str, more: &Value) -> PostgresBackup {
-    let mut spec = json!({"cluster": {"name": "pg"}, "type": "full"});
-    spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+fn request(name: &str) -> PostgresBackup {
+    let spec = json!({"cluster": {"name": "pg"}, "type": "full"});
     serde_json::from_value(json!({
         "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresBackup", "metadata": {"name": name}, "spec": spec,
     }))
@@ -42,15 +40,15 @@ fn request(name: &str, more: &Value) -> PostgresBackup {
 
 #[tokio::test]
 async fn backups_are_shown_and_requests_passed_on() {
-    let (world, operator) = formed("backups").await;
+    let (world, operator) = cluster_without_agents("backups").await;
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
     world.edit("pg", json!({"backup": {"repositories": [{"name": "main", "s3": s3}]}})).await;
     let objects = world.api::<PostgresBackup>();
-    let asked = objects.create(&PostParams::default(), &request("now", &json!({}))).await.unwrap();
-    let context = context().await;
-    let reconcile = || async { Box::pin(reconcile_backups(&context, &world.namespace, "pg")).await.unwrap() };
-    let requests = || async {
+    let asked = objects.create(&PostParams::default(), &request("now")).await.unwrap();
+    let context = context(&world).await;
+    let reconcile = async || Box::pin(reconcile_backups(&context, &world.namespace, "pg")).await.unwrap();
+    let requests = async || {
         let settings = world.get(&world::CONFIG_MAP, &names::settings("pg")).await.unwrap();
         let text = settings["data"][names::BACKUPS_KEY].as_str().unwrap_or("[]").to_owned();
         serde_json::from_str::<Vec<BackupRequest>>(&text).unwrap()
@@ -70,7 +68,7 @@ async fn backups_are_shown_and_requests_passed_on() {
     report(&world, &json!({"clusterUid": "u", "repositories": [{"name": "main", "backups": all}]})).await;
     reconcile().await;
     assert_eq!(requests().await, []);
-    let list = || async {
+    let list = async || {
         let all = objects.list(&ListParams::default()).await.unwrap().items;
         let phase = |object: &PostgresBackup| object.status.clone().unwrap_or_default().phase;
         all.iter().map(|object| (object.name_any(), phase(object))).collect::<Vec<_>>()
@@ -88,8 +86,7 @@ async fn backups_are_shown_and_requests_passed_on() {
     assert_eq!(list().await, [("now".to_owned(), Some(BackupPhase::Expired))]);
 
     let own = world.as_user(IDENTITY).await.api::<PostgresBackup>();
-    let refused =
-        own.create(&PostParams::default(), &request("own", &json!({}))).await.unwrap_err().to_string();
+    let refused = own.create(&PostParams::default(), &request("own")).await.unwrap_err().to_string();
     assert!(refused.contains("nothing that people ask for"), "{refused}");
     let refused = own.delete("now", &DeleteParams::default()).await.map(drop).unwrap_err().to_string();
     assert!(refused.contains("nothing that people ask for"), "{refused}");

@@ -1,8 +1,8 @@
-//! Before there is data, every field may be corrected, and pods, claims and the members' settings follow. Once there is
-//! data, the same edits are refused.
+//! Before there is data, every field may be corrected, and pods, claims and the members' settings follow.
+//! Once there is data, the same edits are refused.
 //!
-//! Fails if a transition rule applies too early, a pinned version or image stays, a pod must be ready before it is
-//! replaced, or a claim is not recreated.
+//! Fails if a transition rule applies too early, a pinned version or image stays, a pod must be ready before
+//! it is replaced, or a claim is not recreated.
 
 use api::names;
 use api::settings::MemberSettings;
@@ -10,7 +10,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, World};
 
@@ -23,44 +23,42 @@ async fn member_settings(world: &World) -> Option<MemberSettings> {
 }
 
 /// Marks a pod as unschedulable, as the scheduler would. Returns an error if the pod is gone.
-async fn no_node(world: &World, pod: &str) -> Result<(), &'static str> {
+async fn mark_unschedulable(world: &World, pod: &str) -> Result<(), &'static str> {
     let condition =
         json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": NO_VOLUME});
-    let status = json!({"status": {"phase": "Pending", "conditions": [condition]}});
-    let api = world.dynamic(&world::POD);
-    let patched = api.patch_status(pod, &PatchParams::default(), &Patch::Merge(&status)).await;
-    patched.map(drop).map_err(|_| "the pod went")
+    let status = json!({"phase": "Pending", "conditions": [condition]});
+    world.merge_status(&world::POD, pod, &status).await.map_err(|_| "the pod is gone")
 }
 
 #[tokio::test]
 async fn everything_may_be_corrected_until_there_is_data() {
     let world = World::new("corrected").await;
-    let _operator = Operator::start(&world).await;
+    let _operator = TestOperator::start(&world).await;
     let wrong = json!({"instances": 1, "image": "registry.test/mine:18",
         "storage": {"size": "2Gi", "storageClass": "no-such"},
         "bootstrap": {"init": {"locale": "en_US.UTF-8", "database": "one"}}});
     world.create("pg", wrong).await;
-    let first = wait::until("the first pod", || async { world.pods("pg").await.pop().ok_or(()) }).await;
+    let first = wait::until("the first pod", async || world.pods("pg").await.pop().ok_or(())).await;
     let made = first.metadata.creation_timestamp.as_ref().unwrap().0.as_second();
-    wait::until("a second in which another StatefulSet is younger than the claim", || async {
+    wait::until("a second in which another StatefulSet is younger than the claim", async || {
         if jiff::Timestamp::now().as_second() > made + 1 { Ok(()) } else { Err(made) }
     })
     .await;
     let right = json!({"image": null, "version": 18, "storage": {"size": "1Gi", "storageClass": null},
         "bootstrap": {"init": {"locale": "C", "database": "postgres", "sql": [{"configMap": {"name": "first", "key": "a"}}]}}});
     world.edit("pg", right).await;
-    wait::until("members that are told what is right", || async {
-        let told = member_settings(&world).await.ok_or("nothing")?;
-        let init = (told.init.locale.as_str(), told.init.database.as_str());
-        if told.version == 18 && init == ("C", "postgres") { Ok(()) } else { Err("something else") }
+    wait::until("the corrected settings of the members", async || {
+        let settings = member_settings(&world).await.ok_or("nothing")?;
+        let init = (settings.init.locale.as_str(), settings.init.database.as_str());
+        if settings.version == 18 && init == ("C", "postgres") { Ok(()) } else { Err("something else") }
     })
     .await;
-    wait::until("another pod and another claim", || async {
+    wait::until("another pod and another claim", async || {
         let pod = world.pods("pg").await.pop().ok_or("no pod")?;
         if pod.metadata.uid == first.metadata.uid {
             return Err("the first pod");
         }
-        no_node(&world, "pg-0").await?;
+        mark_unschedulable(&world, "pg-0").await?;
         let claim = world.get(&world::CLAIM, "pgdata-pg-0").await.ok_or("no claim")?;
         let storage: (&Value, &Value) =
             (&claim["spec"]["storageClassName"], &claim["spec"]["resources"]["requests"]["storage"]);
@@ -76,7 +74,7 @@ async fn everything_may_be_corrected_until_there_is_data() {
     assert_eq!(may_read().await, Ok(true));
     let _agents = FakeAgents::start(&world, "pg");
     let cluster = world.wait_until_healthy("pg").await;
-    wait::until("members that may no longer read the SQL", || async {
+    wait::until("members that may no longer read the SQL", async || {
         if may_read().await? { Err("they may") } else { Ok(()) }
     })
     .await;

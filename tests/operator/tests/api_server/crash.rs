@@ -1,8 +1,8 @@
-//! The operator crashes after each of its writes in turn, without getting the response, and another operator continues.
-//! The final state must equal that of a run without a crash.
+//! The operator crashes after each of its writes in turn, without getting the response, and another operator
+//! continues. The final state must equal that of a run without a crash.
 //!
-//! Fails if a decision depends on the operator's memory, a repeated write is refused, or the record is created after
-//! the first volume.
+//! Fails if a decision depends on the operator's memory, a repeated write is refused, or the record is
+//! created after the first volume.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -12,22 +12,21 @@ use serde_json::{Value, json};
 
 use crate::dump::{Dump, difference, dump};
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::{Operator, defaults};
+use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
 use crate::world::{self, World};
 
-/// More writes than any of the scenarios takes.
-const MOST: usize = 80;
-/// The number of concurrent runs.
-const AT_ONCE: usize = 4;
+/// No action needs this many writes.
+const MAX_WRITES: usize = 80;
+const CONCURRENT_RUNS: usize = 4;
 /// Without `--all`, only one in this many writes is a crash point. The choice varies between runs.
-const SHARE: usize = 3;
+const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
-const SETTLED: Duration = Duration::from_millis(700);
+const QUIET_TIME: Duration = Duration::from_millis(700);
 
-/// What happens to a cluster.
+/// What the user does to the cluster while the operator crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum UserAction {
     Create,
     ScaleUp,
     DeleteRetaining,
@@ -39,24 +38,23 @@ fn spec(policy: &str) -> Value {
     json!({"storage": {"size": "1Gi"}, "instances": 2, "deletionPolicy": policy})
 }
 
-impl Act {
-    /// Creates the state in which the act begins, without any crash.
+impl UserAction {
+    /// Creates the state in which the action begins, without any crash.
     async fn prepare(self, world: &World) {
         if self == Self::Create {
             return;
         }
-        let operator = Operator::start(world).await;
+        let operator = TestOperator::start(world).await;
         world.create("pg", spec(if self == Self::DeleteAll { "Delete" } else { "Retain" })).await;
         world.wait_until_healthy("pg").await;
-        operator.wait_until_quiet(SETTLED).await;
+        operator.wait_until_quiet(QUIET_TIME).await;
         if self == Self::CreateAgain {
             world.delete(&world::CLUSTER, "pg").await;
-            gone(world).await;
+            wait_until_all_gone(world).await;
         }
     }
 
-    /// What the user does.
-    async fn act(self, world: &World) {
+    async fn perform(self, world: &World) {
         match self {
             Self::Create | Self::CreateAgain => drop(world.create("pg", spec("Retain")).await),
             Self::ScaleUp => drop(world.edit("pg", json!({"instances": 3})).await),
@@ -64,18 +62,17 @@ impl Act {
         }
     }
 
-    /// Waits until the act is over.
-    async fn over(self, world: &World) {
+    async fn wait_until_done(self, world: &World) {
         match self {
-            Self::DeleteRetaining | Self::DeleteAll => gone(world).await,
+            Self::DeleteRetaining | Self::DeleteAll => wait_until_all_gone(world).await,
             _ => drop(world.wait_until_healthy("pg").await),
         }
     }
 }
 
 /// Waits until the cluster and everything that it owned is gone.
-async fn gone(world: &World) {
-    wait::until("the end of the cluster", || async {
+async fn wait_until_all_gone(world: &World) {
+    wait::until("the end of the cluster", async || {
         let mut left = Vec::new();
         for kind in world::KINDS {
             for object in world.all(&kind).await {
@@ -91,41 +88,49 @@ async fn gone(world: &World) {
     .await;
 }
 
-/// Crashes the operator after `writes` writes. Returns the final state and, if no crash happened, all its writes.
-async fn run(act: Act, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
+/// Crashes the operator after `writes` writes. Returns the final state and, if no crash happened, all its
+/// writes.
+async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
     let world = World::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");
-    act.prepare(&world).await;
+    action.prepare(&world).await;
     let began = Instant::now();
-    let mortal = Operator::start_with(&world, defaults(), writes).await;
-    act.act(&world).await;
-    let undisturbed = tokio::select! {
-        () = mortal.wait_for_crash() => None,
-        () = async { act.over(&world).await; mortal.wait_until_quiet(SETTLED).await } => Some(mortal.traffic.since(began)),
+    let crashing = TestOperator::start_with(&world, defaults(), writes).await;
+    action.perform(&world).await;
+    let finished = async {
+        action.wait_until_done(&world).await;
+        crashing.wait_until_quiet(QUIET_TIME).await;
     };
-    mortal.kill();
+    let undisturbed = tokio::select! {
+        () = crashing.wait_for_crash() => None,
+        () = finished => Some(crashing.traffic.since(began)),
+    };
+    crashing.kill();
     if undisturbed.is_some() {
         return (dump(&world).await, undisturbed);
     }
-    let other = Operator::start(&world).await;
-    act.over(&world).await;
-    other.wait_until_quiet(SETTLED).await;
+    let other = TestOperator::start(&world).await;
+    action.wait_until_done(&world).await;
+    other.wait_until_quiet(QUIET_TIME).await;
     (dump(&world).await, None)
 }
 
-async fn everywhere(act: Act) {
-    let (wanted, whole) = run(act, None).await;
-    let whole = whole.expect("nobody died");
-    println!("{act:?}: {} writes: {whole:#?}", whole.len());
-    let mut chosen = (1..MOST).filter(is_chosen());
+async fn crash_at_each_write(action: UserAction) {
+    let (wanted, all_writes) = run_with_crash(action, None).await;
+    let all_writes = all_writes.expect("the operator has not crashed");
+    println!("{action:?}: {} writes: {all_writes:#?}", all_writes.len());
+    let mut chosen = (1..MAX_WRITES).filter(is_chosen());
     loop {
-        let writes: Vec<usize> = chosen.by_ref().take(AT_ONCE).collect();
-        assert!(!writes.is_empty(), "{act:?} never ends undisturbed");
-        let runs = join_all(writes.iter().map(|writes| run(act, Some(*writes)))).await;
+        let writes: Vec<usize> = chosen.by_ref().take(CONCURRENT_RUNS).collect();
+        assert!(!writes.is_empty(), "{action:?} never ends undisturbed");
+        let runs = join_all(writes.iter().map(|writes| run_with_crash(action, Some(*writes)))).await;
         for (writes, (end, undisturbed)) in writes.into_iter().zip(&runs) {
             let differs = difference(&wanted, end);
-            let after = whole.get(writes - 1).cloned().unwrap_or_default();
-            assert!(differs.is_empty(), "{act:?}, killed after write {writes} (about {after}):\n{differs}");
+            let after = all_writes.get(writes - 1).cloned().unwrap_or_default();
+            assert!(
+                differs.is_empty(),
+                "{action:?}, killed after write {writes} (about {after}):\n{differs}"
+            );
             if undisturbed.is_some() {
                 return;
             }
@@ -133,35 +138,35 @@ async fn everywhere(act: Act) {
     }
 }
 
-/// Chooses the writes after which the operator dies.
+/// Returns a filter for the writes after which the operator crashes.
 fn is_chosen() -> impl Fn(&usize) -> bool {
-    let share = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { 1 } else { SHARE };
+    let share = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { 1 } else { SAMPLING_INTERVAL };
     let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;
     let remainder = usize::try_from(minutes).unwrap() % share;
     move |writes| writes % share == remainder
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_every_write_of_a_creation() {
-    everywhere(Act::Create).await;
+async fn a_creation_survives_a_crash_at_any_write() {
+    crash_at_each_write(UserAction::Create).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_every_write_of_growing() {
-    everywhere(Act::ScaleUp).await;
+async fn scaling_up_survives_a_crash_at_any_write() {
+    crash_at_each_write(UserAction::ScaleUp).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_every_write_of_a_deletion_that_retains() {
-    everywhere(Act::DeleteRetaining).await;
+async fn a_deletion_with_retain_survives_a_crash_at_any_write() {
+    crash_at_each_write(UserAction::DeleteRetaining).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_every_write_of_a_deletion_of_everything() {
-    everywhere(Act::DeleteAll).await;
+async fn a_full_deletion_survives_a_crash_at_any_write() {
+    crash_at_each_write(UserAction::DeleteAll).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_every_write_of_a_creation_from_what_was_retained() {
-    everywhere(Act::CreateAgain).await;
+async fn a_creation_from_retained_objects_survives_a_crash_at_any_write() {
+    crash_at_each_write(UserAction::CreateAgain).await;
 }

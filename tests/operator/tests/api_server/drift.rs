@@ -1,5 +1,5 @@
-//! The operator restores each deleted or edited object of a cluster, or reports it in a condition. At rest it requeues
-//! only every ten minutes, so an earlier repair proves that a watch saw the change.
+//! The operator restores each deleted or edited object of a cluster, or reports it in a condition. At rest it
+//! requeues only every ten minutes, so an earlier repair proves that a watch saw the change.
 //!
 //! Fails if a kind is not watched, or if an apply is skipped although another writer changed the object.
 
@@ -7,34 +7,31 @@ use std::time::{Duration, Instant};
 
 use api::names;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PropagationPolicy};
+use kube::api::{DeleteParams, ListParams};
 use serde_json::{Value, json};
 
 use crate::dump::{difference, dump};
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
+use crate::fixtures::{minimal_spec, settled_cluster};
+use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, Kind, World};
+use crate::world::{self, ResourceKind, World};
 
-const SETTLED: Duration = Duration::from_millis(400);
+const QUIET_MS: u64 = 400;
+const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
 /// How long an old pod takes to stop. By then the StatefulSet controller backs off for ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
-/// The new pod must exist within this time, because the operator requeues every five seconds and triggers a retry.
-const ASKED: Duration = Duration::from_secs(6);
+/// The new pod must exist within this time, because the operator requeues every five seconds and triggers a
+/// retry.
+const REPLACEMENT_LIMIT: Duration = Duration::from_secs(6);
 
-async fn formed(name: &str) -> (World, Operator, FakeAgents) {
-    let world = World::new(name).await;
-    let operator = Operator::start(&world).await;
-    let agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(SETTLED).await;
-    (world, operator, agents)
+async fn cluster_at_rest(name: &str) -> (World, TestOperator, FakeAgents) {
+    settled_cluster(name, minimal_spec(), QUIET_MS).await
 }
 
-/// Waits until the namespace is as it was.
-async fn as_before(world: &World, operator: &Operator, before: &crate::dump::Dump, what: &str) {
-    wait::until(&format!("the state before {what}"), || async {
+/// Waits until the namespace equals `before` again, and the operator has stopped writing.
+async fn wait_until_restored(world: &World, operator: &TestOperator, before: &crate::dump::Dump, what: &str) {
+    wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
         // The claim of a surplus member is always retained.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
@@ -42,18 +39,14 @@ async fn as_before(world: &World, operator: &Operator, before: &crate::dump::Dum
         if differs.is_empty() { Ok(()) } else { Err(differs) }
     })
     .await;
-    operator.wait_until_quiet(SETTLED).await;
-}
-
-fn uid(object: Option<&Value>) -> Option<String> {
-    object?["metadata"]["uid"].as_str().map(ToOwned::to_owned)
+    operator.wait_until_quiet(QUIET_TIME).await;
 }
 
 #[tokio::test]
 async fn a_deleted_object_comes_back() {
-    let (world, operator, _agents) = formed("deleted").await;
+    let (world, operator, _agents) = cluster_at_rest("deleted").await;
     let before = dump(&world).await;
-    let objects: [(Kind, String); 16] = [
+    let objects: [(ResourceKind, String); 16] = [
         (world::SERVICE_ACCOUNT, names::member_role("pg")),
         (world::ROLE, names::member_role("pg")),
         (world::ROLE_BINDING, names::member_role("pg")),
@@ -72,23 +65,19 @@ async fn a_deleted_object_comes_back() {
         (world::NETWORK_POLICY, names::network_policy("pg")),
     ];
     for (kind, name) in objects {
-        let was = uid(world.get(&kind, &name).await.as_ref());
+        let was = world.object_uid(&kind, &name).await;
         assert!(was.is_some(), "{} {name} is there", kind.kind);
         world.delete(&kind, &name).await;
-        wait::until(&format!("another {} {name}", kind.kind), || async {
-            let is = uid(world.get(&kind, &name).await.as_ref());
-            if is.is_some() && is != was { Ok(()) } else { Err(is) }
-        })
-        .await;
-        as_before(&world, &operator, &before, &format!("{} {name} was deleted", kind.kind)).await;
+        world.wait_for_replacement(&kind, &name, was).await;
+        wait_until_restored(&world, &operator, &before, &format!("{} {name} was deleted", kind.kind)).await;
     }
 }
 
 #[tokio::test]
-async fn an_edited_object_is_put_right() {
-    let (world, operator, _agents) = formed("edited").await;
+async fn an_edited_object_is_repaired() {
+    let (world, operator, _agents) = cluster_at_rest("edited").await;
     let before = dump(&world).await;
-    let edits: Vec<(Kind, String, Value)> = vec![
+    let edits: Vec<(ResourceKind, String, Value)> = vec![
         (world::SERVICE_ACCOUNT, names::member_role("pg"), json!({"automountServiceAccountToken": true})),
         (world::ROLE, names::member_role("pg"), json!({"rules": []})),
         (world::ROLE_BINDING, names::member_role("pg"), json!({"subjects": []})),
@@ -123,37 +112,31 @@ async fn an_edited_object_is_put_right() {
         let was = world.get(&kind, &name).await.unwrap();
         world.merge(&kind, &name, &edit).await;
         let now = world.get(&kind, &name).await.unwrap();
-        assert!(
-            now["metadata"]["resourceVersion"] != was["metadata"]["resourceVersion"],
-            "{edit} changed nothing"
-        );
+        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        assert_ne!(version(&now), version(&was), "{edit} changed nothing");
         let what = format!("{} {name} was edited: {edit}", kind.kind);
-        let put_right = async { as_before(&world, &operator, &before, &what).await };
-        if tokio::time::timeout(Duration::from_secs(20), put_right).await.is_err() {
+        let repaired = wait_until_restored(&world, &operator, &before, &what);
+        if tokio::time::timeout(Duration::from_secs(20), repaired).await.is_err() {
             let differs = difference(&before, &dump(&world).await);
             left.push(format!("{what}\n{differs}"));
-            world
-                .merge(
-                    &kind,
-                    &name,
-                    &json!({"metadata": {"labels": was["metadata"]["labels"]}, "spec": was["spec"]}),
-                )
-                .await;
+            let undo = json!({"metadata": {"labels": was["metadata"]["labels"]}, "spec": was["spec"]});
+            world.merge(&kind, &name, &undo).await;
         }
     }
-    assert!(left.is_empty(), "not put right:\n{}", left.join("\n"));
+    assert!(left.is_empty(), "not repaired:\n{}", left.join("\n"));
 }
 
 #[tokio::test]
-async fn a_selector_on_a_route_is_taken_away() {
-    let (world, operator, _agents) = formed("selector").await;
+async fn a_selector_on_the_write_or_read_service_is_removed() {
+    let (world, operator, _agents) = cluster_at_rest("selector").await;
     let before = dump(&world).await;
     for service in [names::write_service("pg"), names::read_service("pg")] {
         let selector = json!({"spec": {"selector": {"matriarch.dev/cluster": "pg"}}});
         world.merge(&world::SERVICE, &service, &selector).await;
-        // Kubernetes' own slice exists only for a moment, and may be deleted before this check.
-        as_before(&world, &operator, &before, &format!("{service} got a selector")).await;
-        let strange = || async {
+        // Kubernetes creates its own slice for the selector. The operator may have deleted it before this
+        // check.
+        wait_until_restored(&world, &operator, &before, &format!("{service} got a selector")).await;
+        let only_our_slice = async || {
             let slices = world.dynamic(&world::SLICE);
             let of = ListParams::default().labels(&format!("kubernetes.io/service-name={service}"));
             let names: Vec<_> =
@@ -161,16 +144,16 @@ async fn a_selector_on_a_route_is_taken_away() {
             let ours = names.len() == 1 && names[0] == format!("{service}-ipv4");
             if ours { Ok(()) } else { Err(names) }
         };
-        wait::until("only the slice of the operator's own", strange).await;
-        wait::always(Duration::from_secs(2), "only that slice", strange).await;
+        wait::until("only the slice of the operator's own", only_our_slice).await;
+        wait::always(Duration::from_secs(2), "only that slice", only_our_slice).await;
     }
 }
 
 #[tokio::test]
 async fn a_password_of_the_users_own_is_kept_and_followed() {
-    let (world, operator, _agents) = formed("password").await;
+    let (world, operator, _agents) = cluster_at_rest("password").await;
     world.merge(&world::SECRET, "pg-app", &json!({"stringData": {"password": "s/e:c@r et"}})).await;
-    wait::until("an address with the password", || async {
+    wait::until("an address with the password", async || {
         let secret: k8s_openapi::api::core::v1::Secret = world.api().get("pg-app").await.unwrap();
         let data = secret.data.unwrap();
         let text = |key: &str| String::from_utf8(data[key].0.clone()).unwrap();
@@ -178,14 +161,14 @@ async fn a_password_of_the_users_own_is_kept_and_followed() {
         if text("uri").contains("app:s%2Fe%3Ac%40r%20et@") { Ok(()) } else { Err(text("uri")) }
     })
     .await;
-    operator.wait_until_quiet(SETTLED).await;
+    operator.wait_until_quiet(QUIET_TIME).await;
 }
 
 #[tokio::test]
-async fn a_lost_authority_is_replaced_and_members_of_both_know_each_other() {
-    let (world, operator, _agents) = formed("authority").await;
+async fn a_lost_authority_is_replaced_and_members_trust_both() {
+    let (world, operator, _agents) = cluster_at_rest("authority").await;
     world.delete(&world::SECRET, &names::ca_secret("pg")).await;
-    wait::until("a bundle of both authorities", || async {
+    wait::until("a bundle of both authorities", async || {
         let secret: k8s_openapi::api::core::v1::Secret =
             world.api().get(&names::peer_secret("pg")).await.unwrap();
         let text = String::from_utf8(secret.data.unwrap()["ca.crt"].0.clone()).unwrap();
@@ -193,45 +176,33 @@ async fn a_lost_authority_is_replaced_and_members_of_both_know_each_other() {
         if count == 2 { Ok(()) } else { Err(count) }
     })
     .await;
-    operator.wait_until_quiet(SETTLED).await;
+    operator.wait_until_quiet(QUIET_TIME).await;
     world.wait_until_healthy("pg").await;
 }
 
 #[tokio::test]
 async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
-    let (world, operator, _agents) = formed("set").await;
+    let (world, operator, _agents) = cluster_at_rest("set").await;
     let before = dump(&world).await;
-    let pods = |pods: Vec<k8s_openapi::api::core::v1::Pod>| {
-        pods.into_iter().map(|pod| pod.metadata.uid).collect::<Vec<_>>()
-    };
-    let first = pods(world.pods("pg").await);
-    let orphan =
-        DeleteParams { propagation_policy: Some(PropagationPolicy::Orphan), ..DeleteParams::default() };
-    let was = uid(world.get(&world::STATEFUL_SET, "pg").await.as_ref());
-    world.dynamic(&world::STATEFUL_SET).delete("pg", &orphan).await.unwrap();
-    let back = || async {
-        let is = uid(world.get(&world::STATEFUL_SET, "pg").await.as_ref());
-        if is.is_some() && is != was { Ok(()) } else { Err(is) }
-    };
-    wait::until("another StatefulSet", back).await;
-    as_before(&world, &operator, &before, "the StatefulSet was deleted without its pods").await;
-    assert_eq!(pods(world.pods("pg").await), first, "no pod was replaced");
 
-    let was = uid(world.get(&world::STATEFUL_SET, "pg").await.as_ref());
-    let all = DeleteParams::default();
-    world.dynamic(&world::STATEFUL_SET).delete("pg", &all).await.unwrap();
-    wait::until("another StatefulSet", || async {
-        let is = uid(world.get(&world::STATEFUL_SET, "pg").await.as_ref());
-        if is.is_some() && is != was { Ok(()) } else { Err(is) }
-    })
-    .await;
-    wait::until("other pods", || async {
-        let now = pods(world.pods("pg").await);
+    let first = world.pod_uids("pg").await;
+    let orphan = DeleteParams::orphan();
+    let was = world.object_uid(&world::STATEFUL_SET, "pg").await;
+    world.dynamic(&world::STATEFUL_SET).delete("pg", &orphan).await.unwrap();
+    world.wait_for_replacement(&world::STATEFUL_SET, "pg", was).await;
+    wait_until_restored(&world, &operator, &before, "the StatefulSet was deleted without its pods").await;
+    assert_eq!(world.pod_uids("pg").await, first, "no pod was replaced");
+
+    let was = world.object_uid(&world::STATEFUL_SET, "pg").await;
+    world.delete(&world::STATEFUL_SET, "pg").await;
+    world.wait_for_replacement(&world::STATEFUL_SET, "pg", was).await;
+    wait::until("other pods", async || {
+        let now = world.pod_uids("pg").await;
         let other = now.len() == 3 && now.iter().all(|uid| !first.contains(uid));
         if other { Ok(()) } else { Err(now) }
     })
     .await;
-    wait::until("another epoch of the record that was", || async {
+    wait::until("another epoch of the record that was", async || {
         let kubernetes::record::RecordRead::Known(record) = world.record("pg").await else {
             return Err(None);
         };
@@ -241,29 +212,22 @@ async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if the operator does not touch the StatefulSet while a pod is missing (decision 25).
+/// Fails if the operator does not patch the StatefulSet while a pod is missing, which makes the StatefulSet
+/// controller retry at once (decision 25).
 #[tokio::test]
-async fn a_pod_whose_predecessor_stopped_slowly_is_asked_for() {
-    let (world, _operator, _agents) = formed("slow-stop").await;
-    let old = uid(world.get(&world::POD, "pg-1").await.as_ref());
-    let hold = |finalizers: Value| {
-        let pods = world.dynamic(&world::POD);
-        async move {
-            let patch = json!({"metadata": {"finalizers": finalizers}});
-            pods.patch("pg-1", &PatchParams::default(), &Patch::Merge(&patch)).await.unwrap();
-        }
+async fn a_pod_is_recreated_soon_after_its_predecessor_stopped_slowly() {
+    let (world, _operator, _agents) = cluster_at_rest("slow-stop").await;
+    let old = world.object_uid(&world::POD, "pg-1").await;
+    let hold = async |finalizers: Value| {
+        world.merge(&world::POD, "pg-1", &json!({"metadata": {"finalizers": finalizers}})).await;
     };
     hold(json!(["matriarch.dev/test"])).await;
-    world.dynamic(&world::STATEFUL_SET).delete("pg", &DeleteParams::default()).await.unwrap();
+    world.delete(&world::STATEFUL_SET, "pg").await;
     // This sleep simulates the slow stop of the old pod.
     tokio::time::sleep(SLOW_STOP).await;
     hold(Value::Null).await;
     let gone = Instant::now();
-    wait::until("the next pg-1", || async {
-        let is = uid(world.get(&world::POD, "pg-1").await.as_ref());
-        if is.is_some() && is != old { Ok(()) } else { Err(is) }
-    })
-    .await;
-    assert!(gone.elapsed() < ASKED, "{:?}", gone.elapsed());
+    world.wait_for_replacement(&world::POD, "pg-1", old).await;
+    assert!(gone.elapsed() < REPLACEMENT_LIMIT, "{:?}", gone.elapsed());
     world.wait_until_healthy("pg").await;
 }

@@ -1,6 +1,8 @@
-//! A restore drill creates and deletes its temporary cluster across operator restarts, and touches no foreign object.
+//! A restore drill creates and deletes its temporary cluster across operator restarts, and touches no foreign
+//! object.
 //!
-//! Fails if the operator may not create or delete PostgresClusters, or if the admission policy lets it delete any one.
+//! Fails if the operator may not create or delete PostgresClusters, or if the admission policy lets it delete
+//! any one.
 
 use api::conditions::{reasons, types};
 use api::{PostgresCluster, RestoreDrillStatus};
@@ -11,14 +13,14 @@ use operator::backups::reconcile_backups;
 use serde_json::{Value, json};
 
 use crate::backups::{context, report};
-use crate::policies::formed;
+use crate::fixtures::{cluster_without_agents, minimal_spec};
 use crate::world::{IDENTITY, World};
 
-const NAME: &str = "pg-drill";
+const DRILL_CLUSTER: &str = "pg-drill";
 
 /// Runs one step with a new operator, which remembers nothing of earlier steps.
 async fn step(world: &World) -> RestoreDrillStatus {
-    Box::pin(reconcile_backups(&context().await, &world.namespace, "pg")).await.unwrap();
+    Box::pin(reconcile_backups(&context(world).await, &world.namespace, "pg")).await.unwrap();
     world.status("pg").await.restore_drill.unwrap_or_default()
 }
 
@@ -32,12 +34,12 @@ async fn make_due(world: &World) {
 }
 
 async fn temporary(world: &World) -> Option<PostgresCluster> {
-    world.api().get_opt(NAME).await.unwrap()
+    world.api().get_opt(DRILL_CLUSTER).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_drill_begins_ends_and_leaves_nothing() {
-    let (world, operator) = formed("drills").await;
+    let (world, operator) = cluster_without_agents("drills").await;
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
     let drill = json!({"cron": "0 * * * *", "sql": ["select true"]});
@@ -48,7 +50,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     make_due(&world).await;
 
     assert!(step(&world).await.running.is_some());
-    assert!(temporary(&world).await.is_none(), "it is written down first");
+    assert!(temporary(&world).await.is_none(), "the status records the drill before its cluster is created");
     step(&world).await;
     let made = temporary(&world).await.unwrap();
     let owner = world.cluster("pg").await.uid().unwrap();
@@ -70,7 +72,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     assert!(step(&world).await.running.is_none(), "the next one is not due yet");
 
     // A user's cluster happens to have the name of the temporary one.
-    let theirs = world.create(NAME, json!({"storage": {"size": "1Gi"}})).await;
+    let theirs = world.create(DRILL_CLUSTER, minimal_spec()).await;
     make_due(&world).await;
     step(&world).await;
     let obstacle = step(&world).await.running.unwrap().obstacle.unwrap().message;

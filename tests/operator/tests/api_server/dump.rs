@@ -1,5 +1,5 @@
-//! Dumps a namespace so that equivalent clusters compare equal: placeholders replace UIDs, addresses, times and random
-//! data.
+//! Dumps a namespace so that equivalent clusters compare equal: placeholders replace UIDs, addresses, times
+//! and random data.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use crate::world::{self, KINDS, World};
 
 /// Irrelevant fields that differ between equivalent clusters.
-const NOISE: [&str; 10] = [
+const IGNORED_FIELDS: [&str; 10] = [
     "resourceVersion",
     "generation",
     "creationTimestamp",
@@ -42,39 +42,36 @@ pub(crate) async fn dump(world: &World) -> Dump {
         let labels = &object["metadata"]["labels"];
         !key.starts_with("EndpointSlice/") || labels[api::names::labels::SLICE_MANAGED_BY] == api::MANAGED_BY
     });
-    let words = Words::of(world, &objects);
-    let mut plained = Dump::new();
+    let placeholders = Placeholders::of(world, &objects);
+    let mut normalized = Dump::new();
     for (key, object) in objects {
-        let mut object = plain(&words, object);
+        let mut object = normalize(&placeholders, object);
         // Sort again: endpoints are ordered by their addresses, which are random.
         if let Some(endpoints) = object["endpoints"].as_array_mut() {
             endpoints.sort_by_key(ToString::to_string);
         }
-        plained.insert(key, object);
+        normalized.insert(key, object);
     }
-    plained
+    normalized
 }
 
-/// What differs between two dumps, as text; empty when nothing does.
+/// Describes the differences between two dumps. Returns an empty string if they are equal.
 pub(crate) fn difference(one: &Dump, other: &Dump) -> String {
-    let mut told = String::new();
+    let mut report = String::new();
     let keys: std::collections::BTreeSet<&String> = one.keys().chain(other.keys()).collect();
     for key in keys {
         match (one.get(key), other.get(key)) {
-            (Some(one), Some(other)) => compare(key, one, other, &mut told),
+            (Some(one), Some(other)) => compare(key, one, other, &mut report),
             (one, _) => {
-                let _ = writeln!(
-                    told,
-                    "{key} is only in the {} one",
-                    if one.is_some() { "first" } else { "second" }
-                );
+                let side = if one.is_some() { "first" } else { "second" };
+                let _ = writeln!(report, "{key} is only in the {side} one");
             }
         }
     }
-    told
+    report
 }
 
-fn compare(at: &str, one: &Value, other: &Value, told: &mut String) {
+fn compare(at: &str, one: &Value, other: &Value, report: &mut String) {
     if one == other {
         return;
     }
@@ -82,23 +79,23 @@ fn compare(at: &str, one: &Value, other: &Value, told: &mut String) {
         let keys: std::collections::BTreeSet<&String> = one.keys().chain(other.keys()).collect();
         for key in keys {
             let (one, other) = (one.get(key).unwrap_or(&Value::Null), other.get(key).unwrap_or(&Value::Null));
-            compare(&format!("{at}.{key}"), one, other, told);
+            compare(&format!("{at}.{key}"), one, other, report);
         }
     } else {
         let short = |value: &Value| value.to_string().chars().take(400).collect::<String>();
-        let _ = writeln!(told, "{at}: {}  |  {}", short(one), short(other));
+        let _ = writeln!(report, "{at}: {}  |  {}", short(one), short(other));
     }
 }
 
 /// Texts that differ between runs, and their placeholders.
-struct Words(Vec<(String, String)>);
+struct Placeholders(Vec<(String, String)>);
 
-impl Words {
+impl Placeholders {
     fn of(world: &World, objects: &BTreeMap<String, Value>) -> Self {
-        let mut words = vec![(world.namespace.clone(), "<namespace>".to_owned())];
-        let mut add = |found: &Value, word: String| {
+        let mut placeholders = vec![(world.namespace.clone(), "<namespace>".to_owned())];
+        let mut add = |found: &Value, placeholder: String| {
             if let Some(found) = found.as_str().filter(|found| !found.is_empty()) {
-                words.push((found.to_owned(), word));
+                placeholders.push((found.to_owned(), placeholder));
             }
         };
         for (key, object) in objects {
@@ -113,36 +110,38 @@ impl Words {
                 add(&Value::from(decode(password)), format!("<password of {key}>"));
             }
         }
-        Self(words)
+        Self(placeholders)
     }
 
     fn replace(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        for (found, word) in &self.0 {
-            text = text.replace(found, word);
+        for (found, placeholder) in &self.0 {
+            text = text.replace(found, placeholder);
         }
-        certificates(&identities(&text))
+        strip_pem_bodies(&replace_uids(&text))
     }
 }
 
-fn plain(words: &Words, value: Value) -> Value {
+fn normalize(placeholders: &Placeholders, value: Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(plain_map(words, map)),
-        Value::Array(items) => Value::Array(items.into_iter().map(|item| plain(words, item)).collect()),
-        Value::String(text) => Value::String(words.replace(&text)),
+        Value::Object(map) => Value::Object(normalize_map(placeholders, map)),
+        Value::Array(items) => {
+            Value::Array(items.into_iter().map(|item| normalize(placeholders, item)).collect())
+        }
+        Value::String(text) => Value::String(placeholders.replace(&text)),
         other => other,
     }
 }
 
-fn plain_map(words: &Words, map: Map<String, Value>) -> Map<String, Value> {
+fn normalize_map(placeholders: &Placeholders, map: Map<String, Value>) -> Map<String, Value> {
     let secret = map.get("kind").is_some_and(|kind| kind == world::SECRET.kind);
     // Kubernetes writes the status of these kinds asynchronously.
     let foreign = [world::POD, world::STATEFUL_SET, world::BUDGET, world::CLAIM]
         .iter()
         .any(|kind| map.get("kind").is_some_and(|there| there == kind.kind));
-    let mut plained = Map::new();
+    let mut normalized = Map::new();
     for (key, value) in map {
-        if NOISE.contains(&key.as_str()) || (foreign && key == "status") {
+        if IGNORED_FIELDS.contains(&key.as_str()) || (foreign && key == "status") {
             continue;
         }
         let value = match value {
@@ -154,9 +153,9 @@ fn plain_map(words: &Words, map: Map<String, Value>) -> Map<String, Value> {
             }
             other => other,
         };
-        plained.insert(key, plain(words, value));
+        normalized.insert(key, normalize(placeholders, value));
     }
-    plained
+    normalized
 }
 
 fn decode(base64: &str) -> String {
@@ -165,8 +164,8 @@ fn decode(base64: &str) -> String {
 }
 
 /// Replaces the remaining UIDs, which belong to deleted objects.
-fn identities(text: &str) -> String {
-    let is = |word: &str| {
+fn replace_uids(text: &str) -> String {
+    let is_uid = |word: &str| {
         word.len() == 36
             && word.bytes().enumerate().all(|(at, byte)| match at {
                 8 | 13 | 18 | 23 => byte == b'-',
@@ -175,14 +174,14 @@ fn identities(text: &str) -> String {
     };
     let mut plain = text.to_owned();
     let ends = |c: char| !(c.is_ascii_hexdigit() || c == '-');
-    for word in text.split(ends).filter(|word| is(word)) {
+    for word in text.split(ends).filter(|word| is_uid(word)) {
         plain = plain.replace(word, "<former uid>");
     }
     plain
 }
 
 /// Removes the content of PEM blocks, because only the number of certificates in a bundle matters.
-fn certificates(text: &str) -> String {
+fn strip_pem_bodies(text: &str) -> String {
     let mut plain = String::new();
     let mut inside = false;
     for line in text.split_inclusive('\n') {

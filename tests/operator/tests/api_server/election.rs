@@ -9,18 +9,19 @@ use api::names;
 use kube::config::Kubeconfig;
 use serde_json::json;
 
+use crate::fixtures::spec_with_instances;
 use crate::wait;
 use crate::world::{self, KUBECONFIG, World};
 
 /// The Lease expires after 15 s without a renewal, and is checked every 2 s.
-const TAKE_OVER: Duration = Duration::from_secs(30);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Process {
+struct OperatorProcess {
     child: Child,
     log: std::path::PathBuf,
 }
 
-impl Process {
+impl OperatorProcess {
     fn start(world: &World, identity: &str) -> Self {
         let directory = std::env::temp_dir().join(&world.namespace);
         std::fs::create_dir_all(&directory).unwrap();
@@ -47,14 +48,9 @@ impl Process {
     fn works(&self) -> bool {
         self.log_text().contains("\"working\"")
     }
-
-    fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
 }
 
-impl Drop for Process {
+impl Drop for OperatorProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -66,12 +62,9 @@ async fn holder(world: &World) -> Option<String> {
     Some(lease["spec"]["holderIdentity"].as_str()?.to_owned())
 }
 
-async fn comes_back(world: &World) {
+async fn assert_service_is_recreated(world: &World) {
     world.delete(&world::SERVICE, &names::read_service("pg")).await;
-    wait::until("the Service again", || async {
-        world.get(&world::SERVICE, &names::read_service("pg")).await.map(drop).ok_or("none")
-    })
-    .await;
+    world.wait_for_object(&world::SERVICE, &names::read_service("pg")).await;
 }
 
 #[tokio::test]
@@ -79,45 +72,44 @@ async fn one_acts_and_the_other_takes_over() {
     assert!(Kubeconfig::read_from(std::env::var_os(KUBECONFIG).expect(KUBECONFIG)).is_ok());
     let world = World::new("election").await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "matriarch-operator"}});
-    let lease = serde_json::from_value(lease).unwrap();
-    world.dynamic(&world::LEASE).create(&kube::api::PostParams::default(), &lease).await.unwrap();
-    let one = Process::start(&world, "one");
-    wait::until("one leads", || async {
+    world.create_object(&world::LEASE, lease).await;
+    let one = OperatorProcess::start(&world, "one");
+    wait::until("one leads", async || {
         let holder = holder(&world).await;
         if one.works() { Ok(()) } else { Err((holder, one.log_text())) }
     })
     .await;
-    let two = Process::start(&world, "two");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
-    wait::until("the StatefulSet", || async {
+    let two = OperatorProcess::start(&world, "two");
+    world.create("pg", spec_with_instances(1)).await;
+    wait::until("the StatefulSet", async || {
         world.get(&world::STATEFUL_SET, "pg").await.map(drop).ok_or_else(|| one.log_text())
     })
     .await;
-    comes_back(&world).await;
+    assert_service_is_recreated(&world).await;
     assert!(!two.works(), "the other waits: {}", two.log_text());
     assert!(holder(&world).await.is_some_and(|holder| holder.starts_with("one_")));
 
     let killed = Instant::now();
-    one.kill();
-    wait::until_within(TAKE_OVER, "two leads", || async {
+    drop(one);
+    wait::until_within(TAKEOVER_TIMEOUT, "two leads", async || {
         let holder = holder(&world).await;
         if two.works() { Ok(()) } else { Err((holder, two.log_text())) }
     })
     .await;
     println!("taken over after {:?}", killed.elapsed());
     assert!(holder(&world).await.is_some_and(|holder| holder.starts_with("two_")));
-    comes_back(&world).await;
+    assert_service_is_recreated(&world).await;
 
     // A third operator waits while the second leads, and takes over at once when the second stops cleanly.
-    let three = Process::start(&world, "three");
-    wait::until("three waits", || async {
+    let three = OperatorProcess::start(&world, "three");
+    wait::until("three waits", async || {
         if three.log_text().contains("waiting for the leadership") { Ok(()) } else { Err(three.log_text()) }
     })
     .await;
     let stopped = Instant::now();
     let status = Command::new("kill").arg(two.child.id().to_string()).status().unwrap();
     assert!(status.success());
-    wait::until("three leads", || async { if three.works() { Ok(()) } else { Err(three.log_text()) } }).await;
+    wait::until("three leads", async || if three.works() { Ok(()) } else { Err(three.log_text()) }).await;
     assert!(stopped.elapsed() < Duration::from_secs(12), "released, not waited for: {:?}", stopped.elapsed());
-    comes_back(&world).await;
+    assert_service_is_recreated(&world).await;
 }

@@ -1,9 +1,9 @@
-//! The operator against a real API server (etcd, kube-apiserver, kube-controller-manager; no node): the layer
-//! `operator` of the tests.
+//! Tests the operator against a real control plane without nodes: etcd, kube-apiserver and
+//! kube-controller-manager.
 //!
-//! Run by `cargo xtask test operator`, which starts the API server and names its kubeconfig in
-//! `MATRIARCH_API_SERVER_KUBECONFIG`; without it every test fails and says so. Each test has a namespace and an
-//! operator of its own; pods never run: [`fake_agents`] plays kubelet and agents.
+//! `cargo xtask test operator` starts the control plane and puts the path of its kubeconfig into
+//! `MATRIARCH_API_SERVER_KUBECONFIG`. Without that variable every test fails. Each test has its own namespace
+//! and operator. Pods never run, so [`fake_agents`] simulates the kubelets and the agents.
 
 #![allow(
     clippy::unwrap_used,
@@ -12,6 +12,7 @@
 )]
 
 mod dump;
+mod fixtures;
 mod operator_process;
 mod traffic;
 

@@ -1,17 +1,18 @@
 //! The members' NetworkPolicy exists when it is enabled, but never beside a policy of the user.
 //!
-//! Fails if the policy stays after `enabled: false`, if it opens a port that the user's policy closes, or if the
-//! operator watches only its own policies.
+//! Fails if the policy stays after `enabled: false`, if it opens a port that the user's policy closes, or if
+//! the operator watches only its own policies.
 
 use api::names;
 use serde_json::json;
 
-use crate::operator_process::Operator;
+use crate::fixtures::minimal_spec;
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, World};
 
-async fn until_there(world: &World, wanted: bool, what: &str) {
-    wait::until(what, || async {
+async fn wait_for_policy(world: &World, wanted: bool, what: &str) {
+    wait::until(what, async || {
         let there = world.get(&world::NETWORK_POLICY, &names::network_policy("pg")).await;
         if there.is_some() == wanted { Ok(()) } else { Err(there) }
     })
@@ -19,28 +20,24 @@ async fn until_there(world: &World, wanted: bool, what: &str) {
 }
 
 #[tokio::test]
-async fn it_goes_and_comes_with_the_spec_and_with_the_users_own() {
+async fn the_policy_follows_the_spec_and_yields_to_a_policy_of_the_user() {
     let world = World::new("policy").await;
-    let _operator = Operator::start(&world).await;
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    until_there(&world, true, "a policy by default").await;
+    let _operator = TestOperator::start(&world).await;
+    world.create("pg", minimal_spec()).await;
+    wait_for_policy(&world, true, "a policy by default").await;
 
     world.edit("pg", json!({"networkPolicy": {"enabled": false}})).await;
-    until_there(&world, false, "no policy when it is switched off").await;
+    wait_for_policy(&world, false, "no policy when it is switched off").await;
     world.edit("pg", json!({"networkPolicy": null})).await;
-    until_there(&world, true, "a policy again").await;
+    wait_for_policy(&world, true, "a policy again").await;
 
     let users = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "only-the-shop"},
         "spec": {"podSelector": {"matchLabels": {names::labels::CLUSTER: "pg"}},
             "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "shop"}}}]}]},
     });
-    let policies = world.dynamic(&world::NETWORK_POLICY);
-    policies
-        .create(&kube::api::PostParams::default(), &serde_json::from_value(users).unwrap())
-        .await
-        .unwrap();
-    until_there(&world, false, "the user's policy alone").await;
+    world.create_object(&world::NETWORK_POLICY, users).await;
+    wait_for_policy(&world, false, "the user's policy alone").await;
     world.delete(&world::NETWORK_POLICY, "only-the-shop").await;
-    until_there(&world, true, "a policy when the user has none").await;
+    wait_for_policy(&world, true, "a policy when the user has none").await;
 }

@@ -1,7 +1,8 @@
-//! The objects of a cluster as the API server has them: of the smallest manifest in every detail that the design names,
-//! and of each manifest in `examples/`.
+//! Checks the objects that the operator creates for the smallest manifest, and for each manifest in
+//! `examples/`.
 //!
-//! Turned red by: an owner reference left out, a selector on a routed Service, a Role without names.
+//! Fails if an owner reference is missing, the write or read Service has a selector, or a Role lacks
+//! `resourceNames`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +15,15 @@ use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::PostParams;
 use kube::{Resource, ResourceExt as _};
-use kubernetes::record::RecordRead;
 use serde_json::json;
 
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
+use crate::fixtures::{healthy_cluster, minimal_spec, spec_with_instances};
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, World};
 
-/// What stays when a cluster is deleted with `Retain` and therefore has no owner (K15).
+/// Whether the object outlives a cluster that is deleted with `Retain`, and therefore has no owner (K15).
 fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
     kind == "Lease"
         || kind == "PersistentVolumeClaim"
@@ -30,8 +31,8 @@ fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
             .contains(&name.to_owned())
 }
 
-/// Every object belongs to its cluster by UID, or to nobody; all carry its label.
-async fn owners(world: &World, cluster: &PostgresCluster) {
+/// Asserts that the cluster owns every object with its label, except the retained ones, which have no owner.
+async fn assert_owners(world: &World, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     for kind in world::KINDS {
         if kind == world::CLUSTER || kind == world::POD {
@@ -57,15 +58,15 @@ async fn owners(world: &World, cluster: &PostgresCluster) {
     }
 }
 
-/// What holds for every cluster.
-async fn everything(world: &World, cluster: &PostgresCluster) {
+/// Asserts the properties that the objects of every cluster must have.
+async fn assert_all_objects(world: &World, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let (write, read) = services_of(cluster);
-    owners(world, cluster).await;
-    services(world, &name, &write, &read).await;
-    secrets(world, cluster, &write).await;
-    rights(world, cluster, &write, &read).await;
-    stateful_set(world, cluster).await;
+    assert_owners(world, cluster).await;
+    assert_services(world, &name, &write, &read).await;
+    assert_secrets(world, cluster, &write).await;
+    assert_rights(world, cluster, &write, &read).await;
+    assert_stateful_set(world, cluster).await;
     let budget: PodDisruptionBudget = world.api().get(&names::disruption_budget(&name)).await.unwrap();
     let spec = budget.spec.unwrap();
     assert_eq!(spec.max_unavailable, Some(IntOrString::Int(1)));
@@ -84,8 +85,9 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
     (write, spec.read.name.clone().unwrap_or_else(|| names::read_service(&name)))
 }
 
-/// K1, K2: no selector, slices of ours with the Service's port name.
-async fn services(world: &World, name: &str, write: &str, read: &str) {
+/// The write and read Services have no selector, and the operator's EndpointSlices use their port name (K1,
+/// K2).
+async fn assert_services(world: &World, name: &str, write: &str, read: &str) {
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
     assert_eq!(headless.cluster_ip.as_deref(), Some("None"));
@@ -106,8 +108,8 @@ async fn services(world: &World, name: &str, write: &str, read: &str) {
     }
 }
 
-/// K6: kept connections to a vanished node end by the settings in the URIs.
-async fn secrets(world: &World, cluster: &PostgresCluster, write: &str) {
+/// The URIs must have keepalive and timeout settings, so that connections to a vanished node end (K6).
+async fn assert_secrets(world: &World, cluster: &PostgresCluster, write: &str) {
     let name = cluster.name_any();
     let data = |secret: Secret| -> BTreeMap<String, String> {
         let data = secret.data.unwrap_or_default();
@@ -143,8 +145,8 @@ async fn secrets(world: &World, cluster: &PostgresCluster, write: &str) {
     assert_eq!(app["ca.crt"], authority["ca.crt"]);
 }
 
-/// K17: members may touch their own cluster's objects and no others.
-async fn rights(world: &World, cluster: &PostgresCluster, write: &str, read: &str) {
+/// Members may access only the objects of their own cluster (K17).
+async fn assert_rights(world: &World, cluster: &PostgresCluster, write: &str, read: &str) {
     let name = cluster.name_any();
     let account: ServiceAccount = world.api().get(&names::member_role(&name)).await.unwrap();
     assert_eq!(account.automount_service_account_token, Some(false));
@@ -175,8 +177,9 @@ async fn rights(world: &World, cluster: &PostgresCluster, write: &str, read: &st
     assert_eq!(named["endpointslices"], set(slices.as_flattened()));
 }
 
-/// K9, K12, K13.
-async fn stateful_set(world: &World, cluster: &PostgresCluster) {
+/// Asserts the StatefulSet's update and retention policies, and the security settings of its pods (K9, K12,
+/// K13).
+async fn assert_stateful_set(world: &World, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let set: StatefulSet = world.api().get(&names::stateful_set(&name)).await.unwrap();
     let spec = set.spec;
@@ -212,21 +215,14 @@ async fn stateful_set(world: &World, cluster: &PostgresCluster) {
 #[tokio::test]
 async fn the_smallest_cluster_has_every_object() {
     let world = World::new("objects").await;
-    let operator = Operator::start(&world).await;
-    let made = world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    wait::until("the record", || async {
-        match world.record("pg").await {
-            RecordRead::Known(there) => Ok(there),
-            other => Err(other),
-        }
-    })
-    .await;
-    let RecordRead::Known(record) = world.record("pg").await else { panic!("no record") };
+    let operator = TestOperator::start(&world).await;
+    let made = world.create("pg", minimal_spec()).await;
+    let record = world.wait_for_record("pg").await;
     assert_eq!(record.record(), &ha::Record::uninitialised(made.uid().unwrap()), "before any member ran");
 
     let _agents = FakeAgents::start(&world, "pg");
     let cluster = world.wait_until_healthy("pg").await;
-    everything(&world, &cluster).await;
+    assert_all_objects(&world, &cluster).await;
     assert_eq!(cluster.spec.instances, 3, "the default of the schema");
     assert_eq!(cluster.finalizers(), [names::FINALIZER]);
     let status = cluster.status.unwrap();
@@ -246,8 +242,8 @@ async fn the_smallest_cluster_has_every_object() {
 #[tokio::test]
 async fn every_example_has_its_objects() {
     let world = World::new("examples").await;
-    let _operator = Operator::start(&world).await;
-    let mut playing = Vec::new();
+    let _operator = TestOperator::start(&world).await;
+    let mut agents = Vec::new();
     let mut all = Vec::new();
     for entry in std::fs::read_dir(world::tree().join("examples")).unwrap() {
         let path = entry.unwrap().path();
@@ -262,28 +258,26 @@ async fn every_example_has_its_objects() {
             continue;
         }
         let cluster = world.create_from_manifest(&manifest).await;
-        playing.push(FakeAgents::start(&world, &cluster.name_any()));
+        agents.push(FakeAgents::start(&world, &cluster.name_any()));
         all.push(cluster.name_any());
     }
     assert!(all.len() >= 5, "{all:?}");
     for name in all {
         let cluster = world.wait_until_healthy(&name).await;
         println!("{name}: {} {}", PostgresCluster::kind(&()), cluster.spec.instances);
-        everything(&world, &cluster).await;
+        assert_all_objects(&world, &cluster).await;
     }
 }
 
-/// Argo CD tracks by the label `app.kubernetes.io/instance`, and an application is often called as its database.
+/// Argo CD tracks objects by the label `app.kubernetes.io/instance`, and an application often has the same
+/// name as its database.
 ///
-/// Turned red by: a volume, a password or the record without the annotations.
+/// Fails if a claim, a Secret with a password or the record's Lease lacks the annotations that prevent
+/// pruning.
 #[tokio::test]
 async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
-    let world = World::new("gitops").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
-    wait::until("annotations on all objects without an owner", || async {
+    let (world, _operator, _agents) = healthy_cluster("gitops", spec_with_instances(2)).await;
+    wait::until("annotations on all objects without an owner", async || {
         let (mut kept, mut bare) = (0, Vec::new());
         for kind in world::KINDS.into_iter().filter(|kind| *kind != world::CLUSTER) {
             for object in world.all(&kind).await {
@@ -301,13 +295,13 @@ async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
                 }
             }
         }
-        // Two claims, the Lease, and the Secrets with passwords and the authority.
+        // The six objects are two claims, the Lease, two Secrets with passwords, and the authority's Secret.
         if kept == 6 && bare.is_empty() { Ok(()) } else { Err((kept, bare)) }
     })
     .await;
 }
 
-/// Turned red by: a password that is replaced, a foreign Secret that is written to.
+/// Fails if the operator replaces the user's password, or writes to a Secret that has another purpose.
 #[tokio::test]
 async fn a_secret_with_a_password_that_was_there_first_is_adopted() {
     let world = World::new("adopted").await;
@@ -319,16 +313,16 @@ async fn a_secret_with_a_password_that_was_there_first_is_adopted() {
     };
     make("own-app", json!({"username": "app", "password": "chosen"})).await;
     let foreign = make("shop-app", json!({"password": "chosen", "API_KEY": "secret"})).await;
-    let _operator = Operator::start(&world).await;
+    let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "own");
-    world.create("own", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
+    world.create("own", spec_with_instances(1)).await;
     world.wait_until_healthy("own").await;
     let own = world.api::<Secret>().get("own-app").await.unwrap();
     let entry = |key: &str| String::from_utf8(own.data.as_ref().unwrap()[key].0.clone()).unwrap();
     assert_eq!(entry("password"), "chosen");
     assert!(entry("uri").starts_with("postgresql://app:chosen@own-pgwrite."), "{}", entry("uri"));
 
-    world.create("shop", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
+    world.create("shop", spec_with_instances(1)).await;
     world.wait_for_condition("shop", "SpecValid", "False", &["NameTaken", "Secret shop-app"]).await;
     assert_eq!(world.api::<Secret>().get("shop-app").await.unwrap(), foreign);
 }

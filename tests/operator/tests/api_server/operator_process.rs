@@ -1,7 +1,8 @@
-//! One life of an operator: its own runtime in this process, so that killing it leaves nothing of it running.
+//! Runs an operator inside the test process. It has its own Tokio runtime, so that killing it stops all its
+//! tasks.
 //!
-//! It is the operator's own wiring of watches, reconciliation and error policy; only the election of a leader is left
-//! out, which [`crate::election`] tests with real processes.
+//! It uses the operator's real watches, reconciliation and error policy. Only leader election is left out,
+//! which [`crate::election`] tests with real processes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,16 +22,13 @@ use tokio::runtime::Runtime;
 
 use crate::traffic::Traffic;
 use crate::wait;
-use crate::world::{CALL, World, operator_config};
+use crate::world::{CALL_TIMEOUT, World, operator_config};
 
-/// The images that an operator under test gives to clusters that name none.
+/// Returns the operator's configuration, including the images for clusters that name none.
 pub(crate) fn defaults() -> Defaults {
+    let images = [(17, "registry.test/postgres:17.6"), (18, "registry.test/postgres:18.1")];
     Defaults {
-        images: [
-            (17, "registry.test/postgres:17.6".to_owned()),
-            (18, "registry.test/postgres:18.1".to_owned()),
-        ]
-        .into(),
+        images: images.map(|(major, image)| (major, image.to_owned())).into(),
         major: 17,
         agent_image: "registry.test/matriarch:1".to_owned(),
         allow_host_access: false,
@@ -38,18 +36,19 @@ pub(crate) fn defaults() -> Defaults {
     }
 }
 
-/// An operator that looks after one namespace. Dropping it kills it.
-pub(crate) struct Operator {
+/// An operator that reconciles one namespace. Dropping it kills it.
+pub(crate) struct TestOperator {
     pub(crate) traffic: Traffic,
     runtime: Option<Runtime>,
 }
 
-impl Operator {
+impl TestOperator {
     pub(crate) async fn start(world: &World) -> Self {
         Self::start_with(world, defaults(), None).await
     }
 
-    /// Starts one with these defaults that lives for so many writes.
+    /// Starts an operator with these defaults. If `writes` is set, the operator crashes after that many
+    /// writes.
     pub(crate) async fn start_with(world: &World, defaults: Defaults, writes: Option<usize>) -> Self {
         let config = operator_config().await;
         let traffic = Traffic::new(writes);
@@ -61,8 +60,8 @@ impl Operator {
             .unwrap();
         {
             let _inside = runtime.enter();
-            let calls = ClientBuilder::try_from(for_calls(config.clone(), CALL)).unwrap();
-            let calls = Calls::new(calls.with_layer(&traffic).build(), CALL);
+            let calls = ClientBuilder::try_from(for_calls(config.clone(), CALL_TIMEOUT)).unwrap();
+            let calls = Calls::new(calls.with_layer(&traffic).build(), CALL_TIMEOUT);
             let watches = ClientBuilder::try_from(for_watches(config)).unwrap().with_layer(&traffic).build();
             let controller = operator::watches::build_controller(&watches, Some(&world.namespace));
             let context = context(calls, defaults);
@@ -71,43 +70,36 @@ impl Operator {
         Self { traffic, runtime: Some(runtime) }
     }
 
-    /// Waits until it has written nothing for this long.
+    /// Waits until the operator has written nothing for this long.
     pub(crate) async fn wait_until_quiet(&self, during: Duration) {
         let started = Instant::now();
-        wait::until(&format!("no write for {during:?}"), || async {
+        wait::until(&format!("no write for {during:?}"), async || {
             let last = self.traffic.writes().last().map_or(started, |write| write.at.max(started));
             if last.elapsed() >= during { Ok(()) } else { Err(self.traffic.since(started)) }
         })
         .await;
     }
 
-    /// Waits until it crashed.
     pub(crate) async fn wait_for_crash(&self) {
-        wait::until("the crash", || async {
-            if self.traffic.crashed() { Ok(()) } else { Err(self.traffic.writes()) }
-        })
-        .await;
+        let check = async || if self.traffic.crashed() { Ok(()) } else { Err(self.traffic.writes()) };
+        wait::until("the crash", check).await;
     }
 
-    /// Kills it between two instructions.
-    pub(crate) fn kill(mut self) {
-        self.end();
+    /// Stops all tasks of the operator without any cleanup.
+    pub(crate) fn kill(self) {
+        drop(self);
     }
+}
 
-    fn end(&mut self) {
+impl Drop for TestOperator {
+    fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Drop for Operator {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
-/// What reconciliations need, for one that is called by a test itself.
+/// Builds the context of a reconciliation. Tests that call `reconcile` directly use it too.
 pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<Context> {
     Arc::new(Context {
         turns: tokio::sync::Semaphore::new(4),
@@ -124,8 +116,9 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<Context> {
     })
 }
 
-/// Calls of an operator that a test drives itself, behind `traffic`.
+/// Returns API calls with the operator's rights that `traffic` records, for tests that call `reconcile`
+/// directly.
 pub(crate) async fn recorded_calls(traffic: &Traffic) -> Calls {
-    let config = for_calls(operator_config().await, CALL);
-    Calls::new(ClientBuilder::try_from(config).unwrap().with_layer(traffic).build(), CALL)
+    let config = for_calls(operator_config().await, CALL_TIMEOUT);
+    Calls::new(ClientBuilder::try_from(config).unwrap().with_layer(traffic).build(), CALL_TIMEOUT)
 }

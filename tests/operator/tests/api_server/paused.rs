@@ -7,19 +7,13 @@ use std::time::{Duration, Instant};
 use api::names;
 use serde_json::json;
 
-use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
-use crate::wait;
-use crate::world::{self, World};
+use crate::fixtures::{minimal_spec, settled_cluster};
+use crate::operator_process::TestOperator;
+use crate::world;
 
 #[tokio::test]
 async fn a_paused_cluster_is_left_alone() {
-    let world = World::new("paused").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(500)).await;
+    let (world, operator, _agents) = settled_cluster("paused", minimal_spec(), 500).await;
 
     let since = Instant::now();
     world.edit("pg", json!({"paused": true, "instances": 4, "image": "registry.test/other:1"})).await;
@@ -27,10 +21,11 @@ async fn a_paused_cluster_is_left_alone() {
     world.delete(&world::SERVICE, &names::read_service("pg")).await;
     world.merge(&world::STATEFUL_SET, "pg", &json!({"spec": {"revisionHistoryLimit": 3}})).await;
     world.merge(&world::CONFIG_MAP, &names::settings("pg"), &json!({"data": {"more": "x"}})).await;
-    world.dynamic(&world::POD).delete("pg-2", &kube::api::DeleteParams::default()).await.unwrap();
+    world.delete(&world::POD, "pg-2").await;
     tokio::time::sleep(Duration::from_secs(7)).await;
     let writes: Vec<String> = operator.traffic.since(since);
-    // The settings inform members of the pause. A slice whose pod is gone is emptied even during a pause (K3).
+    // The settings inform members of the pause. A slice whose pod is gone is emptied even during a pause
+    // (K3).
     let allowed = [
         "PATCH postgresclusters/pg/status",
         "PUT endpointslices/pg-pgread-ipv4",
@@ -42,17 +37,14 @@ async fn a_paused_cluster_is_left_alone() {
     let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_eq!(set["spec"]["replicas"], 3);
 
-    // An operator that starts meanwhile leaves it alone, too.
+    // A newly started operator must also leave the paused cluster alone.
     operator.kill();
-    let other = Operator::start(&world).await;
+    let other = TestOperator::start(&world).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(other.traffic.writes().iter().all(|write| write.path.ends_with("/status")));
 
     world.edit("pg", json!({"paused": null, "image": null})).await;
     world.wait_until_healthy("pg").await;
-    wait::until("the Service again", || async {
-        world.get(&world::SERVICE, &names::read_service("pg")).await.map(drop).ok_or("none")
-    })
-    .await;
+    world.wait_for_object(&world::SERVICE, &names::read_service("pg")).await;
     assert_eq!(world.get(&world::STATEFUL_SET, "pg").await.unwrap()["spec"]["replicas"], 4);
 }

@@ -1,5 +1,5 @@
-//! A cluster at rest costs no write (L2). The test counts writes, including Events, at the operator's client: for a
-//! healthy cluster, one whose members do not start, and one whose spec is refused.
+//! An idle cluster causes no writes (L2). The test counts writes, including Events, at the operator's client.
+//! It uses a healthy cluster, one whose members do not start, and one whose spec is refused.
 //!
 //! Fails if the status changes with each reconciliation, or if an unchanged object is applied again.
 
@@ -9,28 +9,27 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
+use crate::fixtures::{minimal_spec, spec_with_instances};
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{KINDS, World};
 
 const REST: Duration = Duration::from_secs(11);
 
-/// The versions of all objects.
+/// Returns the `resourceVersion` of every object.
 async fn versions(world: &World) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for kind in KINDS {
         for object in world.all(&kind).await {
             let metadata = &object["metadata"];
-            all.insert(
-                format!("{} {}", kind.kind, metadata["name"]),
-                metadata["resourceVersion"].to_string(),
-            );
+            let key = format!("{} {}", kind.kind, metadata["name"]);
+            all.insert(key, metadata["resourceVersion"].to_string());
         }
     }
     all
 }
 
-async fn at_rest(operator: &Operator, whose: &str) {
+async fn assert_no_writes(operator: &TestOperator, whose: &str) {
     operator.wait_until_quiet(Duration::from_secs(3)).await;
     let since = Instant::now();
     tokio::time::sleep(REST).await;
@@ -41,32 +40,33 @@ async fn at_rest(operator: &Operator, whose: &str) {
 #[tokio::test]
 async fn l2_a_cluster_at_rest_costs_no_write() {
     let world = World::new("quiet").await;
-    let operator = Operator::start(&world).await;
+    let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.create("waiting", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
+    world.create("pg", minimal_spec()).await;
+    world.create("waiting", spec_with_instances(2)).await;
     let refused = json!({"storage": {"size": "1Gi"}, "podTemplate": {"spec": {"hostname": "x"}}});
     world.create("refused", refused).await;
     world.wait_until_healthy("pg").await;
     world.wait_for_condition("waiting", "Degraded", "True", &["waiting-0, waiting-1"]).await;
     world.wait_for_condition("refused", "SpecValid", "False", &["spec.hostname"]).await;
-    at_rest(&operator, "the operator").await;
+    assert_no_writes(&operator, "the operator").await;
     let before = versions(&world).await;
     operator.kill();
 
     // A new operator remembers nothing, so it may apply every object once, but must change none.
-    let other = Operator::start(&world).await;
-    wait::until("every object looked at once", || async {
-        let told: Vec<String> = other.traffic.writes().iter().map(crate::traffic::Write::summary).collect();
+    let other = TestOperator::start(&world).await;
+    wait::until("every object is applied once", async || {
+        let writes: Vec<String> =
+            other.traffic.writes().iter().map(crate::traffic::RecordedWrite::summary).collect();
         let all = ["PATCH statefulsets/pg", "PATCH statefulsets/waiting"];
-        if all.iter().all(|wanted| told.iter().any(|write| write == wanted)) { Ok(()) } else { Err(told) }
+        if all.iter().all(|wanted| writes.iter().any(|write| write == wanted)) { Ok(()) } else { Err(writes) }
     })
     .await;
-    at_rest(&other, "another operator").await;
-    let mut told = BTreeMap::<String, usize>::new();
+    assert_no_writes(&other, "another operator").await;
+    let mut writes = BTreeMap::<String, usize>::new();
     for write in other.traffic.writes() {
-        *told.entry(write.summary()).or_default() += 1;
+        *writes.entry(write.summary()).or_default() += 1;
     }
-    assert!(told.values().all(|times| *times == 1), "each object once: {told:?}");
+    assert!(writes.values().all(|times| *times == 1), "each object once: {writes:?}");
     assert_eq!(versions(&world).await, before, "and none of them changed");
 }

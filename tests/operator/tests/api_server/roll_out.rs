@@ -1,6 +1,6 @@
-//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). A cluster keeps
-//! its chosen defaults under a newer operator. Only the image of PostgreSQL follows the operator, when the maintenance
-//! windows allow it (K24).
+//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). A
+//! cluster keeps its chosen defaults under a newer operator. Only the image of PostgreSQL follows the
+//! operator, when the maintenance windows allow it (K24).
 //!
 //! Fails if a halted roll-out keeps its template, or if the major version or the agent follows the operator.
 
@@ -8,33 +8,42 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, PostParams};
 use serde_json::json;
 
 use crate::dump::{difference, dump};
 use crate::fake_agents::{FakeAgents, MISSING_IMAGE, NO_NODE};
-use crate::operator_process::{Operator, defaults};
+use crate::fixtures::{healthy_cluster, minimal_spec, settled_cluster, spec_with_instances};
+use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
 use crate::world::{self, World};
 
-const GOOD: &str = "registry.test/postgres:17.6";
+const GOOD_IMAGE: &str = "registry.test/postgres:17.6";
 
 fn image_of(pod: &Pod) -> String {
     pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap_or_default()
 }
 
-/// A StatefulSet's image of PostgreSQL.
-async fn image(world: &World) -> String {
+/// Returns the PostgreSQL image in the StatefulSet's pod template.
+async fn template_image(world: &World) -> String {
     let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     set["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap().to_owned()
+}
+
+async fn wait_for_template_image(world: &World, wanted: &str) {
+    wait::until(&format!("{wanted} in the StatefulSet"), async || {
+        let is = template_image(world).await;
+        if is == wanted { Ok(()) } else { Err(is) }
+    })
+    .await;
 }
 
 async fn images(world: &World) -> Vec<(String, String)> {
     world.pods("pg").await.iter().map(|pod| (pod.name_any(), image_of(pod))).collect()
 }
 
-async fn all_have(world: &World, image: &str) {
-    wait::until_within(Duration::from_secs(120), &format!("{image} everywhere"), || async {
+async fn wait_until_all_run(world: &World, image: &str) {
+    wait::until_within(Duration::from_secs(120), &format!("{image} everywhere"), async || {
         let there = images(world).await;
         if there.len() == 3 && there.iter().all(|(_, is)| is == image) { Ok(()) } else { Err(there) }
     })
@@ -43,15 +52,11 @@ async fn all_have(world: &World, image: &str) {
 }
 
 #[tokio::test]
-async fn k12_a_bad_image_is_taken_back_and_nobody_gets_it_meanwhile() {
-    let world = World::new("bad").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
+async fn k12_a_bad_image_is_reverted_and_no_other_member_gets_it() {
+    let (world, _operator, _agents) = healthy_cluster("bad", minimal_spec()).await;
     let bad = format!("registry.test/{MISSING_IMAGE}:1");
     world.edit("pg", json!({"image": bad})).await;
-    wait::until("one member with the bad image", || async {
+    wait::until("one member with the bad image", async || {
         let there = images(&world).await;
         if there.iter().any(|(_, is)| *is == bad) { Ok(()) } else { Err(there) }
     })
@@ -59,46 +64,43 @@ async fn k12_a_bad_image_is_taken_back_and_nobody_gets_it_meanwhile() {
     // The operator reports a bad image after half a minute.
     let halted = world.wait_for_condition("pg", "RollOutHalted", "True", &["FirstMemberUnhealthy"]).await;
     assert!(halted.contains("pg-2") && halted.contains(&bad), "{halted}");
-    assert_eq!(image(&world).await, GOOD, "the last good template");
+    assert_eq!(template_image(&world).await, GOOD_IMAGE, "the last good template");
     // A pod that is recreated while the roll-out is halted gets the good image.
-    world.api::<Pod>().delete("pg-1", &DeleteParams::default()).await.unwrap();
-    wait::always(Duration::from_secs(3), "at most one bad member", || async {
+    world.delete(&world::POD, "pg-1").await;
+    wait::always(Duration::from_secs(3), "at most one bad member", async || {
         let there = images(&world).await;
         let others = there.iter().filter(|(pod, is)| *is == bad && pod != "pg-2").count();
         if others == 0 { Ok(()) } else { Err(there) }
     })
     .await;
-    all_have(&world, GOOD).await;
+    wait_until_all_run(&world, GOOD_IMAGE).await;
     assert_eq!(world.condition("pg", "RollOutHalted").await.0, "True", "until the spec changes");
 
     world.edit("pg", json!({"image": null})).await;
-    wait::until("the end of the halt", || async {
+    wait::until("the end of the halt", async || {
         let (status, _, message) = world.condition("pg", "RollOutHalted").await;
         if status == "True" { Err(message) } else { Ok(()) }
     })
     .await;
-    all_have(&world, GOOD).await;
+    wait_until_all_run(&world, GOOD_IMAGE).await;
 }
 
-/// Fails if a pod that waits for a node counts as failed, or if the roll-out does not continue once the node exists.
+/// Fails if a pod that waits for a node counts as failed, or if the roll-out does not continue once the node
+/// exists.
 #[tokio::test]
 async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there() {
-    let world = World::new("autoscaled").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
+    let (world, _operator, _agents) = healthy_cluster("autoscaled", spec_with_instances(2)).await;
     let selector = json!({"pool": world.namespace});
     world.edit("pg", json!({"scheduling": {"nodeSelector": selector}})).await;
     // The operator reports after half a minute what a pod waits for.
-    wait::until_within(Duration::from_secs(120), "a member that waits for a node", || async {
+    wait::until_within(Duration::from_secs(120), "a member that waits for a node", async || {
         let (_, _, message) = world.condition("pg", "Degraded").await;
         let words = format!("pg-1 (waits for a node: {NO_NODE})");
         if message.contains(&words) { Ok(()) } else { Err(message) }
     })
     .await;
     world.wait_for_condition("pg", "Progressing", "True", &["pg-1 is not ready", NO_NODE]).await;
-    wait::always(Duration::from_secs(5), "a change that stays", || async {
+    wait::always(Duration::from_secs(5), "a change that stays", async || {
         let (halted, ..) = world.condition("pg", "RollOutHalted").await;
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
         let wanted = &set["spec"]["template"]["spec"]["nodeSelector"];
@@ -117,17 +119,12 @@ async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there
 
 #[tokio::test]
 async fn a_good_image_is_rolled_out_with_the_primary_last() {
-    let world = World::new("good").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
+    let (world, _operator, _agents) = healthy_cluster("good", minimal_spec()).await;
     let new = "registry.test/postgres:17.7";
     world.edit("pg", json!({"image": new})).await;
-    let order = std::sync::Mutex::new(Vec::<String>::new());
-    wait::until_within(Duration::from_secs(120), "the new image everywhere", || async {
+    let mut order = Vec::<String>::new();
+    wait::until_within(Duration::from_secs(120), "the new image everywhere", async || {
         let there = images(&world).await;
-        let mut order = order.lock().unwrap();
         for (pod, is) in &there {
             if is == new && !order.contains(pod) {
                 order.push(pod.clone());
@@ -136,7 +133,6 @@ async fn a_good_image_is_rolled_out_with_the_primary_last() {
         if order.len() == 3 { Ok(()) } else { Err(there) }
     })
     .await;
-    let order = order.into_inner().unwrap();
     assert_eq!(order, ["pg-2", "pg-1", "pg-0"], "standbys from the highest ordinal, the primary last");
     world.wait_until_healthy("pg").await;
     assert_ne!(world.status("pg").await.master.as_deref(), Some("pg-0"), "it switched over before");
@@ -144,22 +140,17 @@ async fn a_good_image_is_rolled_out_with_the_primary_last() {
 
 #[tokio::test]
 async fn k24_another_operator_changes_no_cluster_at_rest() {
-    let world = World::new("pins").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(700)).await;
+    let (world, operator, _agents) = settled_cluster("pins", minimal_spec(), 700).await;
     let before = dump(&world).await;
-    let pods: Vec<_> = world.pods("pg").await.iter().map(kube::ResourceExt::uid).collect();
+    let pods = world.pod_uids("pg").await;
     operator.kill();
 
     let mut newer = defaults();
     newer.major = 18;
     newer.agent_image = "registry.test/matriarch:2".to_owned();
-    let other = Operator::start_with(&world, newer, None).await;
+    let other = TestOperator::start_with(&world, newer, None).await;
     let _more = FakeAgents::start(&world, "new");
-    world.create("new", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
+    world.create("new", spec_with_instances(1)).await;
     let new = world.wait_until_healthy("new").await.status.unwrap().pinned.unwrap();
     assert_eq!((new.version, new.image.as_deref()), (18, Some("registry.test/postgres:18.1")));
     assert_eq!(new.agent_image, "registry.test/matriarch:2");
@@ -168,64 +159,46 @@ async fn k24_another_operator_changes_no_cluster_at_rest() {
     after.retain(|key, _| !key.contains("/new") && !key.contains("-new-"));
     let differs = difference(&before, &after);
     assert!(differs.is_empty(), "a newer operator changed a cluster at rest:\n{differs}");
-    let now: Vec<_> = world.pods("pg").await.iter().map(kube::ResourceExt::uid).collect();
+    let now = world.pod_uids("pg").await;
     assert_eq!(now, pods);
 
-    // An image of the user's own wins, and its removal goes back to the operator's.
+    // An image in the spec takes precedence. Removing it restores the operator's default.
     world.edit("pg", json!({"image": "registry.test/own:1"})).await;
-    wait::until("the user's image", || async {
-        let is = image(&world).await;
-        if is == "registry.test/own:1" { Ok(()) } else { Err(is) }
-    })
-    .await;
+    wait_for_template_image(&world, "registry.test/own:1").await;
     world.edit("pg", json!({"image": null})).await;
-    wait::until("the operator's image", || async {
-        let is = image(&world).await;
-        if is == GOOD { Ok(()) } else { Err(is) }
-    })
-    .await;
+    wait_for_template_image(&world, GOOD_IMAGE).await;
 }
 
-/// Fails if the operator reads a choice from the status, which members may write.
+/// Fails if the operator takes the pinned images from the status, which members may write.
 #[tokio::test]
 async fn k24_a_member_that_writes_the_status_chooses_no_image() {
-    let world = World::new("status").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(700)).await;
+    let (world, operator, _agents) = settled_cluster("status", minimal_spec(), 700).await;
     // Stop the operator, so that it cannot repair the status before the spec changes.
     operator.kill();
-    let evil = json!({"status": {"pinned": {"version": 17, "image": "evil", "agentImage": "evil"}}});
-    let clusters = world.dynamic(&world::CLUSTER);
-    clusters.patch_status("pg", &PatchParams::default(), &Patch::Merge(&evil)).await.unwrap();
+    let evil = json!({"pinned": {"version": 17, "image": "evil", "agentImage": "evil"}});
+    world.merge_status(&world::CLUSTER, "pg", &evil).await.unwrap();
     world.edit("pg", json!({"resources": {"requests": {"cpu": "200m"}}})).await;
 
-    let _other = Operator::start(&world).await;
-    wait::until("the next template", || async {
+    let _other = TestOperator::start(&world).await;
+    wait::until("the next template", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
         let pod = &set["spec"]["template"]["spec"];
         if pod["containers"][0]["resources"]["requests"]["cpu"] != "200m" {
             return Err(pod.clone());
         }
-        assert_eq!(pod["containers"][0]["image"], GOOD);
+        assert_eq!(pod["containers"][0]["image"], GOOD_IMAGE);
         assert_eq!(pod["initContainers"][0]["image"], defaults().agent_image);
         Ok(())
     })
     .await;
 }
 
-/// Fails if the image stays pinned, or if the operator ignores the window or does not requeue for its opening.
+/// Fails if the image stays pinned, or if the operator ignores the window or does not requeue for its
+/// opening.
 #[tokio::test]
 async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";
-    let world = World::new("window").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(700)).await;
+    let (world, operator, _agents) = settled_cluster("window", minimal_spec(), 700).await;
     operator.kill();
 
     // Windows open at full minutes. Choose the next minute that leaves time for checks before it.
@@ -237,13 +210,14 @@ async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     let mut newer = defaults();
     newer.images.insert(17, NEW.to_owned());
     newer.agent_image = "registry.test/matriarch:2".to_owned();
-    let _other = Operator::start_with(&world, newer, None).await;
-    let waits = world.wait_for_condition("pg", "UpdateWaiting", "True", &["OutsideWindow", NEW, GOOD]).await;
+    let _other = TestOperator::start_with(&world, newer, None).await;
+    let waits =
+        world.wait_for_condition("pg", "UpdateWaiting", "True", &["OutsideWindow", NEW, GOOD_IMAGE]).await;
     assert!(waits.contains(&opens.strftime("opens on %a %Y-%m-%d %H:%M UTC").to_string()), "{waits}");
-    assert_eq!(image(&world).await, GOOD);
-    assert!(jiff::Timestamp::now() < opens, "this looked too late to see it wait");
+    assert_eq!(template_image(&world).await, GOOD_IMAGE);
+    assert!(jiff::Timestamp::now() < opens, "the window opened before the test could see the wait");
 
-    all_have(&world, NEW).await;
+    wait_until_all_run(&world, NEW).await;
     assert!(jiff::Timestamp::now() >= opens);
     let pinned = world.status("pg").await.pinned.unwrap();
     assert_eq!(

@@ -1,47 +1,42 @@
-//! The operator empties a slice whose pod is gone or has another address. It writes only the version that it has read,
-//! and touches no other slice (K3).
+//! The operator empties a slice whose pod is gone or has another address. It writes only the version that it
+//! has read, and touches no other slice (K3).
 //!
-//! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a correct
-//! slice, or does not pause during an election.
+//! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a
+//! correct slice, or does not pause during an election.
 
 use std::time::{Duration, Instant};
 
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, Patch, PatchParams};
 use kubernetes::FieldManager;
 use kubernetes::endpoint_slices::{IpFamily, Published, Slices};
 use kubernetes::pods::PodFacts;
 use serde_json::json;
 
-use crate::fake_agents::{FakeAgents, address, route, target};
-use crate::operator_process::Operator;
+use crate::fake_agents::{address, route, target};
+use crate::fixtures::{settled_cluster, spec_with_instances};
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, World};
 
-/// Addresses in the slice of `pgwrite`.
+/// Returns the addresses in the EndpointSlice of `pgwrite`.
 async fn addresses(world: &World) -> Vec<String> {
     let slice = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
     let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();
     endpoints.iter().map(|endpoint| endpoint["addresses"][0].as_str().unwrap().to_owned()).collect()
 }
 
-async fn emptied(world: &World) {
-    wait::until("an empty slice", || async {
+async fn wait_until_emptied(world: &World) {
+    wait::until("an empty slice", async || {
         let there = addresses(world).await;
         if there.is_empty() { Ok(()) } else { Err(there) }
     })
     .await;
 }
 
-/// A healthy cluster whose agents have stopped, so that only the operator writes the slice.
-async fn formed(name: &str, instances: u32) -> (World, Operator) {
-    let world = World::new(name).await;
-    let operator = Operator::start(&world).await;
-    let agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(700)).await;
+/// Creates a healthy cluster and stops its agents, so that only the operator writes the EndpointSlice.
+async fn routed_cluster(name: &str, instances: u32) -> (World, TestOperator) {
+    let (world, operator, agents) = settled_cluster(name, spec_with_instances(instances), 700).await;
     drop(agents);
     assert_eq!(addresses(&world).await.len(), 1);
     (world, operator)
@@ -49,63 +44,61 @@ async fn formed(name: &str, instances: u32) -> (World, Operator) {
 
 #[tokio::test]
 async fn k3_a_slice_is_emptied_when_its_pod_is_gone() {
-    let (world, _operator) = formed("gone", 1).await;
+    let (world, _operator) = routed_cluster("gone", 1).await;
     // A new pod with the same name but another UID appears at once.
-    world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
-    emptied(&world).await;
+    world.delete(&world::POD, "pg-0").await;
+    wait_until_emptied(&world).await;
     let slice = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
     assert_eq!(slice["metadata"]["annotations"]["matriarch.dev/epoch"], "1", "in the epoch that it had");
 }
 
 #[tokio::test]
 async fn members_choose_a_primary_before_the_operator_does_anything() {
-    let (world, operator) = formed("respite", 3).await;
+    let (world, operator) = routed_cluster("respite", 3).await;
     let deleted = Instant::now();
-    world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
+    world.delete(&world::POD, "pg-0").await;
     world.edit("pg", json!({"postgres": {"parameters": {"work_mem": "8MB"}}})).await;
-    emptied(&world).await;
+    wait_until_emptied(&world).await;
     let writes = operator.traffic.writes();
     let first = writes.iter().find(|write| write.at > deleted).map(|write| write.at - deleted).unwrap();
-    assert!(first > Duration::from_millis(1900), "it worked on after {first:?}");
+    assert!(first > Duration::from_millis(1900), "the operator wrote already after {first:?}");
 }
 
 #[tokio::test]
-async fn k3_a_slice_is_emptied_when_its_address_is_anothers() {
-    let (world, _operator) = formed("recycled", 1).await;
+async fn k3_a_slice_is_emptied_when_its_pod_gets_another_address() {
+    let (world, _operator) = routed_cluster("recycled", 1).await;
     // A restarted node keeps the pod's UID and gives it another address.
-    let other = json!({"status": {"podIP": "10.99.0.1", "podIPs": [{"ip": "10.99.0.1"}]}});
-    let pods = world.api::<Pod>();
-    pods.patch_status("pg-0", &PatchParams::default(), &Patch::Merge(&other)).await.unwrap();
-    emptied(&world).await;
+    let other = json!({"podIP": "10.99.0.1", "podIPs": [{"ip": "10.99.0.1"}]});
+    world.merge_status(&world::POD, "pg-0", &other).await.unwrap();
+    wait_until_emptied(&world).await;
 }
 
 #[tokio::test]
 async fn k3_a_paused_cluster_s_stale_slice_is_emptied_too() {
-    let (world, _operator) = formed("pausedslice", 1).await;
+    let (world, _operator) = routed_cluster("pausedslice", 1).await;
     world.edit("pg", json!({"paused": true})).await;
     world.wait_for_condition("pg", "Progressing", "False", &["Paused"]).await;
-    world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
-    emptied(&world).await;
+    world.delete(&world::POD, "pg-0").await;
+    wait_until_emptied(&world).await;
 }
 
 #[tokio::test]
 async fn k3_a_refused_cluster_s_stale_slice_is_emptied_too() {
-    let (world, _operator) = formed("refusedslice", 1).await;
+    let (world, _operator) = routed_cluster("refusedslice", 1).await;
     // The schema accepts this limit, but the operator refuses it.
     world.edit("pg", json!({"resources": {"limits": {"memory": "64Mi"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "False", &["surely takes"]).await;
-    world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
-    emptied(&world).await;
+    world.delete(&world::POD, "pg-0").await;
+    wait_until_emptied(&world).await;
 }
 
 #[tokio::test]
 async fn k3_a_slice_that_is_right_is_left_alone() {
-    let (world, operator) = formed("right", 2).await;
+    let (world, operator) = routed_cluster("right", 2).await;
     let before = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
     // The agents decide the route; the readiness of a pod does not.
-    let not_ready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
-    let pods = world.api::<Pod>();
-    pods.patch_status("pg-0", &PatchParams::default(), &Patch::Merge(&not_ready)).await.unwrap();
+    let not_ready = json!({"conditions": [{"type": "Ready", "status": "False"}]});
+    world.merge_status(&world::POD, "pg-0", &not_ready).await.unwrap();
     world.wait_for_condition("pg", "Ready", "False", &["does not accept writes yet"]).await;
     operator.wait_until_quiet(Duration::from_millis(700)).await;
     assert_eq!(world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap(), before);
@@ -113,13 +106,14 @@ async fn k3_a_slice_that_is_right_is_left_alone() {
 
 #[tokio::test]
 async fn k3_a_new_leader_s_slice_survives_an_operator_that_saw_the_old_one() {
-    let (world, operator) = formed("cas", 2).await;
+    let (world, operator) = routed_cluster("cas", 2).await;
     let agent = world.clone();
     let which = |method: &http::Method, path: &str| {
         *method != http::Method::POST && path.ends_with("/endpointslices/pg-pgwrite-ipv4")
     };
-    let (tell, told) = tokio::sync::oneshot::channel();
-    // The operator has read, compared and decided; right before its write arrives, a new leader writes.
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    // Let a new leader write the slice after the operator has decided to empty it, but before the operator's
+    // write arrives.
     operator.traffic.before(which, move || async move {
         let cluster = agent.cluster("pg").await;
         let pod: Pod = agent.api().get("pg-1").await.unwrap();
@@ -128,14 +122,15 @@ async fn k3_a_new_leader_s_slice_survives_an_operator_that_saw_the_old_one() {
         let route = route(&cluster, &names::write_service("pg"));
         let targets = std::slice::from_ref(&leader);
         let published = slices.publish(&route, IpFamily::V4, ha::Epoch(2), ha::Boot(2), targets).await;
-        let _ = tell.send(published.unwrap());
+        let _ = sender.send(published.unwrap());
     });
-    world.api::<Pod>().delete("pg-0", &DeleteParams::default()).await.unwrap();
-    let published = tokio::time::timeout(wait::BOUND, told).await.expect("the operator wants to empty it");
+    world.delete(&world::POD, "pg-0").await;
+    let published =
+        tokio::time::timeout(wait::TIMEOUT, receiver).await.expect("the operator wants to empty it");
     assert_eq!(published.unwrap(), Published::Written);
     let pod: Pod = world.api().get("pg-1").await.unwrap();
     let wanted = vec![address(&pod.metadata.uid.unwrap()).to_string()];
-    wait::always(Duration::from_secs(7), "the new leader's slice", || async {
+    wait::always(Duration::from_secs(7), "the new leader's slice", async || {
         let there = addresses(&world).await;
         if there == wanted { Ok(()) } else { Err(there) }
     })

@@ -1,5 +1,5 @@
-//! If the operator or Kubernetes refuses a spec, `SpecValid` says what to write instead, no object changes, and undoing
-//! the edit clears the condition. The end-to-end tests cover the refusals of the schema.
+//! If the operator or Kubernetes refuses a spec, `SpecValid` says what to write instead, no object changes,
+//! and undoing the edit clears the condition. The end-to-end tests cover the refusals of the schema.
 //!
 //! Fails if a refusal is not reported, an object is written despite it, or the condition stays.
 
@@ -12,50 +12,36 @@ use serde_json::{Value, json};
 
 use crate::dump::{difference, dump};
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::{Operator, defaults};
+use crate::fixtures::{healthy_cluster, settled_cluster, spec_with_instances};
+use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
 use crate::world::{self, World};
 
-/// An edit, parts of the expected message, and the edit that undoes the first.
-type Case = (Value, &'static [&'static str], Value);
+/// A field of the spec, a value for it, and parts of the message that refuses the value.
+type Case = (&'static str, Value, &'static [&'static str]);
 
-fn refused() -> Vec<Case> {
+fn refused_edits() -> Vec<Case> {
+    let command = json!({"spec": {"containers": [{"name": "postgres", "command": ["sleep"]}]}});
     vec![
-        (json!({"version": 18}), &["18 was asked for", "this cluster is 17"], json!({"version": null})),
+        ("version", json!(18), &["18 was asked for", "this cluster is 17"]),
         (
-            json!({"podTemplate": {"spec": {"serviceAccountName": "admin"}}}),
+            "podTemplate",
+            json!({"spec": {"serviceAccountName": "admin"}}),
             &["podTemplate: spec.serviceAccountName belongs to the operator"],
-            json!({"podTemplate": null}),
         ),
-        (
-            json!({"podTemplate": {"spec": {"containers": "many"}}}),
-            &["podTemplate: is not a pod template"],
-            json!({"podTemplate": null}),
-        ),
-        (
-            json!({"podTemplate": {"metadata": {"labels": {"role": "master"}}}}),
-            &["metadata.labels role"],
-            json!({"podTemplate": null}),
-        ),
-        (
-            json!({"podTemplate": {"spec": {"containers": [{"name": "postgres", "command": ["sleep"]}]}}}),
-            &["the command of container postgres"],
-            json!({"podTemplate": null}),
-        ),
+        ("podTemplate", json!({"spec": {"containers": "many"}}), &["podTemplate: is not a pod template"]),
+        ("podTemplate", json!({"metadata": {"labels": {"role": "master"}}}), &["metadata.labels role"]),
+        ("podTemplate", command, &["the command of container postgres"]),
     ]
 }
 
 #[tokio::test]
 async fn a_refused_spec_changes_nothing_and_heals() {
-    let world = World::new("specs").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(500)).await;
+    let (world, operator, _agents) = settled_cluster("specs", spec_with_instances(2), 500).await;
     let mut before = dump(&world).await;
     before.remove("PostgresCluster/pg");
-    for (edit, pieces, undo) in refused() {
+    for (field, value, pieces) in refused_edits() {
+        let (edit, undo) = (json!({field: value}), json!({field: null}));
         let since = Instant::now();
         world.edit("pg", edit.clone()).await;
         world.wait_for_condition("pg", "SpecValid", "False", pieces).await;
@@ -70,7 +56,7 @@ async fn a_refused_spec_changes_nothing_and_heals() {
         operator.wait_until_quiet(Duration::from_millis(500)).await;
         let mut after = dump(&world).await;
         after.remove("PostgresCluster/pg");
-        // The generation is part of the settings.
+        // Ignore the members' settings, because they contain the cluster's generation.
         let differs: Vec<String> = difference(&before, &after)
             .lines()
             .filter(|line| !line.starts_with("ConfigMap/pg-settings"))
@@ -90,13 +76,13 @@ async fn apply(world: &World, name: &str, spec: Value) -> kube::Result<()> {
 
 /// Fails if the schema requires quotes, or if a refusal names only one mistake at a time.
 #[tokio::test]
-async fn values_need_no_quotes_and_all_wrong_parameters_are_told_at_once() {
+async fn values_need_no_quotes_and_all_wrong_parameters_are_reported_at_once() {
     let world = World::new("typing").await;
-    let _operator = Operator::start(&world).await;
+    let _operator = TestOperator::start(&world).await;
     let plain = json!({"storage": {"size": "1Gi"}, "resources": {"limits": {"cpu": 0.5}},
         "postgres": {"parameters": {"random_page_cost": 1.1, "jit": false, "max_connections": 200}}});
     apply(&world, "pg", plain).await.unwrap();
-    wait::until("the settings of the members", || async {
+    wait::until("the settings of the members", async || {
         let map = world.get(&world::CONFIG_MAP, "pg-settings").await.ok_or("none")?;
         let settings: Value = serde_json::from_str(map["data"]["settings.json"].as_str().unwrap()).unwrap();
         let expected = json!({"random_page_cost": "1.1", "jit": "off", "max_connections": "200"});
@@ -104,7 +90,7 @@ async fn values_need_no_quotes_and_all_wrong_parameters_are_told_at_once() {
         Ok::<_, &str>(())
     })
     .await;
-    wait::until("the limit", || async {
+    wait::until("the limit", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.ok_or(Value::Null)?;
         let limit = &set["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"];
         if limit == "500m" || limit == "0.5" { Ok(()) } else { Err(limit.clone()) }
@@ -130,12 +116,8 @@ async fn values_need_no_quotes_and_all_wrong_parameters_are_told_at_once() {
 }
 
 #[tokio::test]
-async fn a_template_that_kubernetes_refuses_is_told_and_heals() {
-    let world = World::new("template").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
+async fn a_template_that_kubernetes_refuses_is_reported_and_heals() {
+    let (world, _operator, _agents) = healthy_cluster("template", spec_with_instances(2)).await;
     let bad = json!({"spec": {"containers": [{"name": "Not A Name", "image": "x"}]}});
     world.edit("pg", json!({"podTemplate": bad})).await;
     world.wait_for_condition("pg", "SpecValid", "False", &["Not A Name"]).await;
@@ -147,55 +129,47 @@ async fn a_template_that_kubernetes_refuses_is_told_and_heals() {
 
 /// Fails if the dry run covers only the StatefulSet, since Pod Security admits every StatefulSet.
 #[tokio::test]
-async fn k12_pods_that_pod_security_refuses_are_told_before_a_member_is_deleted() {
-    let world = World::new("security").await;
-    let operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
-    operator.wait_until_quiet(Duration::from_millis(500)).await;
-    let uids = async || world.pods("pg").await.iter().map(kube::ResourceExt::uid).collect::<Vec<_>>();
-    let before = uids().await;
+async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_deleted() {
+    let (world, operator, _agents) = settled_cluster("security", spec_with_instances(2), 500).await;
+
+    let before = world.pod_uids("pg").await;
     let enforce = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}});
     let namespaces = Api::<Namespace>::all(world.calls.client().clone());
     namespaces.patch(&world.namespace, &PatchParams::default(), &Patch::Merge(&enforce)).await.unwrap();
 
     let side_car = json!({"spec": {"containers": [{"name": "side", "image": "registry.test/side:1"}]}});
     world.edit("pg", json!({"podTemplate": side_car})).await;
-    let told = ["PodTemplateRefused", "violates PodSecurity", "side", "relabel the namespace"];
-    world.wait_for_condition("pg", "SpecValid", "False", &told).await;
+    let pieces = ["PodTemplateRefused", "violates PodSecurity", "side", "relabel the namespace"];
+    world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
-    assert_eq!(uids().await, before, "no member is replaced");
+    assert_eq!(world.pod_uids("pg").await, before, "no member is replaced");
     // Pod Security admits members without the user's template.
     world.edit("pg", json!({"podTemplate": null, "resources": {"requests": {"cpu": "200m"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
-    wait::until("two other pods", || async {
-        let now = uids().await;
+    wait::until("two other pods", async || {
+        let now = world.pod_uids("pg").await;
         if now.len() == 2 && now.iter().all(|uid| !before.contains(uid)) { Ok(()) } else { Err(now) }
     })
     .await;
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if a replaced pod counts twice against the quota, or if a missing pod is reported without the reason.
+/// Fails if a replaced pod counts twice against the quota, or if a missing pod is reported without the
+/// reason.
 #[tokio::test]
 async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_member() {
-    let world = World::new("quota").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
-    world.wait_until_healthy("pg").await;
+    let (world, _operator, _agents) = healthy_cluster("quota", spec_with_instances(1)).await;
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "1"}}});
     let quotas = world.api::<ResourceQuota>();
     quotas.create(&PostParams::default(), &serde_json::from_value(quota).unwrap()).await.unwrap();
-    wait::until("a quota that counts the pod", || async {
+    wait::until("a quota that counts the pod", async || {
         let status = quotas.get("few").await.unwrap().status.unwrap_or_default();
         status.used.filter(|used| used.get("pods").is_some_and(|pods| pods.0 == "1")).map(drop).ok_or(())
     })
     .await;
     let first = world.pods("pg").await[0].metadata.uid.clone();
     world.edit("pg", json!({"resources": {"requests": {"cpu": "200m"}}})).await;
-    wait::until("another pod", || async {
+    wait::until("another pod", async || {
         let uid = world.pods("pg").await.pop().map(|pod| pod.metadata.uid);
         if uid.is_some_and(|uid| uid != first) {
             Ok(())
@@ -207,15 +181,15 @@ async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_membe
     world.wait_until_healthy("pg").await;
 
     world.edit("pg", json!({"instances": 2})).await;
-    let told = ["pg-1", "exceeded quota: few", "raise that ResourceQuota"];
-    world.wait_for_condition("pg", "Degraded", "True", &told).await;
+    let pieces = ["pg-1", "exceeded quota: few", "raise that ResourceQuota"];
+    world.wait_for_condition("pg", "Degraded", "True", &pieces).await;
 }
 
 #[tokio::test]
-async fn members_that_reach_their_node_already_go_on_and_new_ones_need_the_chart() {
+async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_option() {
     let world = World::new("host").await;
     let allowed = || Defaults { allow_host_access: true, ..defaults() };
-    let operator = Operator::start_with(&world, allowed(), None).await;
+    let operator = TestOperator::start_with(&world, allowed(), None).await;
     let _agents = FakeAgents::start(&world, "pg");
     let template =
         json!({"spec": {"volumes": [{"name": "locales", "hostPath": {"path": "/usr/lib/locale"}}]}});
@@ -226,9 +200,9 @@ async fn members_that_reach_their_node_already_go_on_and_new_ones_need_the_chart
     let before = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     operator.kill();
 
-    let strict = Operator::start(&world).await;
-    let told = &["spec.volumes", "hostPath.path: /usr/lib/locale", "podTemplate.allowHostAccess: true"];
-    world.wait_for_condition("pg", "SpecValid", "False", told).await;
+    let strict = TestOperator::start(&world).await;
+    let pieces = &["spec.volumes", "hostPath.path: /usr/lib/locale", "podTemplate.allowHostAccess: true"];
+    world.wait_for_condition("pg", "SpecValid", "False", pieces).await;
     strict.wait_until_quiet(Duration::from_millis(500)).await;
     let after = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_eq!(before["spec"], after["spec"]);
@@ -241,38 +215,31 @@ async fn members_that_reach_their_node_already_go_on_and_new_ones_need_the_chart
         (&json!(3), &before["spec"]["template"])
     );
     world.create("new", spec).await;
-    world.wait_for_condition("new", "SpecValid", "False", told).await;
+    world.wait_for_condition("new", "SpecValid", "False", pieces).await;
     assert!(world.get(&world::STATEFUL_SET, "new").await.is_none());
     strict.kill();
 
-    let _operator = Operator::start_with(&world, allowed(), None).await;
+    let _operator = TestOperator::start_with(&world, allowed(), None).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
 }
 
 #[tokio::test]
-async fn a_name_that_somebody_else_has_is_told_and_left_alone() {
+async fn a_foreign_object_with_a_needed_name_is_reported_and_left_alone() {
     let world = World::new("taken").await;
-    let operator = Operator::start(&world).await;
+    let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "orders"},
         "spec": {"selector": {"app": "orders"}, "ports": [{"port": 80}]}});
-    let service = serde_json::from_value(service).unwrap();
-    world.dynamic(&world::SERVICE).create(&kube::api::PostParams::default(), &service).await.unwrap();
+    world.create_object(&world::SERVICE, service).await;
     let was = world.get(&world::SERVICE, "orders").await.unwrap();
     let spec = json!({"storage": {"size": "1Gi"}, "instances": 1, "services": {"write": {"name": "orders"}}});
     world.create("pg", spec).await;
-    world
-        .wait_for_condition(
-            "pg",
-            "SpecValid",
-            "False",
-            &["NameTaken", "Service orders", "belongs to another owner"],
-        )
-        .await;
+    let pieces = ["NameTaken", "Service orders", "belongs to another owner"];
+    world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     assert_eq!(world.get(&world::SERVICE, "orders").await.unwrap(), was);
     operator.kill();
     // A new operator, which does not remember the refusal, comes to the same result.
-    let _other = Operator::start_with(&world, defaults(), None).await;
+    let _other = TestOperator::start(&world).await;
     world.edit("pg", json!({"services": {"write": {"name": "orders-write"}}})).await;
     world.wait_until_healthy("pg").await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
@@ -281,24 +248,18 @@ async fn a_name_that_somebody_else_has_is_told_and_left_alone() {
 }
 
 #[tokio::test]
-async fn a_version_without_an_image_is_told_and_heals_by_another_operator() {
+async fn a_version_without_an_image_is_reported_and_heals_by_another_operator() {
     let world = World::new("noimage").await;
-    let operator = Operator::start(&world).await;
+    let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 1, "version": 16})).await;
-    world
-        .wait_for_condition(
-            "pg",
-            "SpecValid",
-            "False",
-            &["no image for PostgreSQL 16", "17, 18", "write image"],
-        )
-        .await;
+    let pieces = ["no image for PostgreSQL 16", "17, 18", "write image"];
+    world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     assert!(world.get(&world::STATEFUL_SET, "pg").await.is_none(), "nothing is made");
     operator.kill();
     let mut newer = defaults();
     newer.images.insert(16, "registry.test/postgres:16.9".to_owned());
-    let _other = Operator::start_with(&world, newer, None).await;
+    let _other = TestOperator::start_with(&world, newer, None).await;
     let cluster = world.wait_until_healthy("pg").await;
     assert_eq!(cluster.status.unwrap().pinned.unwrap().version, 16);
 }
@@ -310,12 +271,12 @@ async fn images_by_digest_reach_the_pods_as_they_are_written() {
     let mut ours = defaults();
     ours.agent_image = format!("registry.test/matriarch@{digest}");
     ours.images.insert(17, format!("registry.test/postgres:17.6@{digest}"));
-    let _operator = Operator::start_with(&world, ours.clone(), None).await;
+    let _operator = TestOperator::start_with(&world, ours.clone(), None).await;
     let untagged = format!("registry.test:5000/own@{digest}");
     let tagged = format!("registry.test/own:17@{digest}");
     for (name, image) in [("default", None), ("untagged", Some(&untagged)), ("tagged", Some(&tagged))] {
         world.create(name, json!({"storage": {"size": "1Gi"}, "instances": 1, "image": image})).await;
-        wait::until("the StatefulSet with the image", || async {
+        wait::until("the StatefulSet with the image", async || {
             let set = world.get(&world::STATEFUL_SET, name).await.unwrap_or_default();
             let pod = &set["spec"]["template"]["spec"];
             let images = [&pod["initContainers"][0]["image"], &pod["containers"][0]["image"]];
@@ -328,13 +289,9 @@ async fn images_by_digest_reach_the_pods_as_they_are_written() {
 
 #[tokio::test]
 async fn renamed_services_leave_nothing_behind() {
-    let world = World::new("renamed").await;
-    let _operator = Operator::start(&world).await;
-    let _agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    world.wait_until_healthy("pg").await;
+    let (world, _operator, _agents) = healthy_cluster("renamed", spec_with_instances(2)).await;
     world.edit("pg", json!({"services": {"write": {"name": "pgwrite"}}})).await;
-    wait::until("the Service of the new name alone, with its slice", || async {
+    wait::until("the Service of the new name alone, with its slice", async || {
         let new = world.get(&world::SLICE, "pgwrite-ipv4").await;
         let leads = new.is_some_and(|slice| slice["endpoints"].as_array().is_some_and(|all| all.len() == 1));
         let old = (
@@ -347,7 +304,7 @@ async fn renamed_services_leave_nothing_behind() {
     world.wait_until_healthy("pg").await;
 }
 
-/// The schema, the chart's policies and the operator all accept them.
+/// The schema, the chart's policies and the operator must all accept these manifests.
 #[tokio::test]
 async fn manifests_of_the_first_release_are_accepted() {
     let released = world::tree().join("tests/released/v1");
@@ -357,7 +314,7 @@ async fn manifests_of_the_first_release_are_accepted() {
     for (number, file) in files.iter().enumerate() {
         let mut manifest: Value = serde_yaml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
         let world = World::new(&format!("released-{number}")).await;
-        let _operator = Operator::start(&world).await;
+        let _operator = TestOperator::start(&world).await;
         manifest["metadata"] = json!({"name": "pg"});
         manifest["status"] = json!({});
         // One sample is paused, and names a PriorityClass that this API server lacks.
@@ -365,15 +322,9 @@ async fn manifests_of_the_first_release_are_accepted() {
         if let Some(scheduling) = manifest["spec"].get_mut("scheduling").and_then(Value::as_object_mut) {
             scheduling.remove("priorityClassName");
         }
-        world
-            .dynamic(&world::CLUSTER)
-            .patch("pg", &PatchParams::apply("user"), &Patch::Apply(manifest))
-            .await
-            .unwrap();
+        let clusters = world.dynamic(&world::CLUSTER);
+        clusters.patch("pg", &PatchParams::apply("user"), &Patch::Apply(manifest)).await.unwrap();
         world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
-        wait::until("the StatefulSet", || async {
-            world.get(&world::STATEFUL_SET, "pg").await.ok_or("none")
-        })
-        .await;
+        world.wait_for_object(&world::STATEFUL_SET, "pg").await;
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::PostgresCluster;
 use api::names;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
 use operator::reconcile::{Context, reconcile};
@@ -13,12 +14,13 @@ use serde_json::json;
 
 use crate::dump::{difference, dump};
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::{Operator, context, defaults, recorded_calls};
+use crate::fixtures::spec_with_instances;
+use crate::operator_process::{TestOperator, context, defaults, recorded_calls};
 use crate::traffic::Traffic;
 use crate::wait;
 use crate::world::{self, World};
 
-async fn call(context: &Arc<Context>, old: &PostgresCluster) {
+async fn reconcile_cached(context: &Arc<Context>, old: &PostgresCluster) {
     // Ignore the result: the test checks only the writes.
     let _ = reconcile(Arc::new(DeserializeGuard(Ok(old.clone()))), context.clone()).await;
 }
@@ -26,9 +28,9 @@ async fn call(context: &Arc<Context>, old: &PostgresCluster) {
 #[tokio::test]
 async fn an_old_object_from_the_cache_decides_nothing() {
     let world = World::new("stale").await;
-    let operator = Operator::start(&world).await;
+    let operator = TestOperator::start(&world).await;
     let agents = FakeAgents::start(&world, "pg");
-    world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
+    world.create("pg", spec_with_instances(2)).await;
     let old = world.wait_until_healthy("pg").await;
     world.edit("pg", json!({"instances": 3, "postgres": {"parameters": {"work_mem": "8MB"}}})).await;
     world.wait_until_healthy("pg").await;
@@ -40,43 +42,35 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     let traffic = Traffic::new(None);
     let calls = recorded_calls(&traffic).await;
     let context = context(calls.clone(), defaults());
-    call(&context, &old).await;
-    call(&context, &PostgresCluster { status: None, ..old.clone() }).await;
+    reconcile_cached(&context, &old).await;
+    reconcile_cached(&context, &PostgresCluster { status: None, ..old.clone() }).await;
     let differs = difference(&before, &dump(&world).await);
     assert!(differs.is_empty(), "an old spec was followed:\n{differs}");
 
     // The cluster was deleted meanwhile: the operator creates nothing and runs the finalizer.
     drop(agents);
     world.delete(&world::CLUSTER, "pg").await;
-    wait::until("the end of the cluster", || async {
-        call(&context, &old).await;
+    wait::until("the end of the cluster", async || {
+        reconcile_cached(&context, &old).await;
         world.get(&world::CLUSTER, "pg").await.map_or(Ok(()), |there| Err(there["metadata"].clone()))
     })
     .await;
-    wait::until("the end of what it owned", || async {
-        let left = world.get(&world::SERVICE, &names::write_service("pg")).await;
-        left.map_or(Ok(()), |there| Err(there["metadata"].clone()))
-    })
-    .await;
+    world.wait_until_gone(&world::SERVICE, &names::write_service("pg")).await;
     let writes = traffic.writes().len();
-    call(&context, &old).await;
+    reconcile_cached(&context, &old).await;
     assert_eq!(traffic.writes().len(), writes, "nothing is written for a cluster that is gone");
     assert!(world.get(&world::STATEFUL_SET, "pg").await.is_none());
 
     // A new cluster has the same name: new objects must belong to it, not to the cached one.
-    let other = world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 2})).await;
-    wait::until("the StatefulSet of the other", || async {
-        call(&context, &old).await;
+    let other = world.create("pg", spec_with_instances(2)).await;
+    wait::until("the StatefulSet of the other", async || {
+        reconcile_cached(&context, &old).await;
         let set = world.get(&world::STATEFUL_SET, "pg").await;
         let owner = set.map(|set| set["metadata"]["ownerReferences"][0]["uid"].clone());
         if owner == Some(json!(other.uid())) { Ok(()) } else { Err(owner) }
     })
     .await;
-    let Ok(Some(settings)) =
-        calls.get::<k8s_openapi::api::core::v1::ConfigMap>(&world.namespace, &names::settings("pg")).await
-    else {
-        panic!("no settings")
-    };
+    let settings = calls.get::<ConfigMap>(&world.namespace, &names::settings("pg")).await.unwrap().unwrap();
     let settings = api::MemberSettings::from_json(&settings.data.unwrap()[names::SETTINGS_KEY]).unwrap();
     assert_eq!(settings.cluster.identity, old.uid().unwrap(), "the data is that of the first (K15)");
     assert_eq!(settings.cluster.uid, other.uid().unwrap());

@@ -1,8 +1,8 @@
-//! To grow volumes, the operator patches the claims and recreates the StatefulSet without stopping its pods. It reports
-//! a storage class that does not allow expansion (K13).
+//! To grow volumes, the operator patches the claims and recreates the StatefulSet without stopping its pods.
+//! It reports a storage class that does not allow expansion (K13).
 //!
-//! Fails if the pods are deleted with the StatefulSet, the claim template keeps its size, or a refusal of the API
-//! server is only logged.
+//! Fails if the pods are deleted with the StatefulSet, the claim template keeps its size, or a refusal of the
+//! API server is only logged.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use kube::discovery::ApiResource;
 use serde_json::{Value, json};
 
 use crate::fake_agents::FakeAgents;
-use crate::operator_process::Operator;
+use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, World};
 
 /// Creates a storage class for this namespace, without a working provisioner.
-pub(crate) async fn class(world: &World, expands: bool) -> String {
+async fn create_class(world: &World, expands: bool) -> String {
     let name = format!("{}-{}", world.namespace, if expands { "grows" } else { "stays" });
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
         "provisioner": "test.invalid/none", "allowVolumeExpansion": expands});
@@ -29,14 +29,12 @@ pub(crate) async fn class(world: &World, expands: bool) -> String {
     name
 }
 
-/// Plays the provisioner: the API server lets only bound claims grow.
-pub(crate) async fn bind(world: &World) {
-    let api = world.dynamic(&world::CLAIM);
+/// Marks all claims as bound, as a provisioner would, because the API server lets only bound claims grow.
+async fn bind_claims(world: &World) {
     for claim in world.all(&world::CLAIM).await {
         let name = claim["metadata"]["name"].as_str().unwrap();
-        let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
-        let params = kube::api::PatchParams::default();
-        api.patch_status(name, &params, &kube::api::Patch::Merge(&bound)).await.unwrap();
+        let bound = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+        world.merge_status(&world::CLAIM, name, &bound).await.unwrap();
     }
 }
 
@@ -44,26 +42,22 @@ fn requested(object: &Value) -> &Value {
     &object["spec"]["resources"]["requests"]["storage"]
 }
 
-async fn pods(world: &World) -> Vec<Option<String>> {
-    world.pods("pg").await.iter().map(kube::ResourceExt::uid).collect()
-}
-
 #[tokio::test]
 async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
     let world = World::new("grows").await;
-    let operator = Operator::start(&world).await;
+    let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
-    let class = class(&world, true).await;
+    let class = create_class(&world, true).await;
     let storage = json!({"size": "1Gi", "storageClass": class});
     world.create("pg", json!({"storage": storage, "instances": 2})).await;
     world.wait_until_healthy("pg").await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
-    bind(&world).await;
-    let before = pods(&world).await;
+    bind_claims(&world).await;
+    let before = world.pod_uids("pg").await;
     let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
 
     world.edit("pg", json!({"storage": {"size": "2Gi"}})).await;
-    wait::until("claims and a claim template of the new size", || async {
+    wait::until("claims and a claim template of the new size", async || {
         let claims = world.all(&world::CLAIM).await;
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let template = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();
@@ -75,7 +69,7 @@ async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     let now = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_ne!(now["metadata"]["uid"], set["metadata"]["uid"], "a claim template cannot change in place");
-    assert_eq!(pods(&world).await, before, "no pod was replaced");
+    assert_eq!(world.pod_uids("pg").await, before, "no pod was replaced");
     for pod in world.pods("pg").await {
         let owner = pod.owner_references().first().map(|owner| owner.uid.clone());
         assert_eq!(owner.as_deref(), now["metadata"]["uid"].as_str(), "and the new one has taken them over");
@@ -83,48 +77,31 @@ async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
 }
 
 #[tokio::test]
-async fn a_class_that_does_not_allow_growth_is_told() {
+async fn a_class_that_does_not_allow_growth_is_reported() {
     let world = World::new("stays").await;
-    let _operator = Operator::start(&world).await;
+    let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
-    let class = class(&world, false).await;
+    let class = create_class(&world, false).await;
     let storage = json!({"size": "1Gi", "storageClass": class});
     world.create("pg", json!({"storage": storage, "instances": 1})).await;
     world.wait_until_healthy("pg").await;
-    bind(&world).await;
-    let before = pods(&world).await;
+    bind_claims(&world).await;
+    let before = world.pod_uids("pg").await;
     world.edit("pg", json!({"storage": {"size": "2Gi"}})).await;
-    world
-        .wait_for_condition(
-            "pg",
-            "SpecValid",
-            "False",
-            &["ObjectRefused", "storage.size", "allowVolumeExpansion"],
-        )
-        .await;
+    let refusal = ["ObjectRefused", "storage.size", "allowVolumeExpansion"];
+    world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
-    assert_eq!(pods(&world).await, before);
-    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet is recreated. Before that, the
-    // operator replaces the StatefulSet once, since new members get the new size.
-    let set = wait::until("a claim template of the new size", || async {
+    assert_eq!(world.pod_uids("pg").await, before);
+    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet is recreated. Before
+    // that, the operator replaces the StatefulSet once, since new members get the new size.
+    let set = wait::until("a claim template of the new size", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();
         if size == "2Gi" { Ok(set) } else { Err(size) }
     })
     .await;
     world.delete(&world::STATEFUL_SET, "pg").await;
-    wait::until("another StatefulSet", || async {
-        let now = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
-        let uid = &now["metadata"]["uid"];
-        if uid.is_string() && *uid != set["metadata"]["uid"] { Ok(()) } else { Err(now) }
-    })
-    .await;
-    world
-        .wait_for_condition(
-            "pg",
-            "SpecValid",
-            "False",
-            &["ObjectRefused", "storage.size", "allowVolumeExpansion"],
-        )
-        .await;
+    let old = set["metadata"]["uid"].as_str().map(str::to_owned);
+    world.wait_for_replacement(&world::STATEFUL_SET, "pg", old).await;
+    world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
 }

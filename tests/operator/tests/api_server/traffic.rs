@@ -1,7 +1,7 @@
-//! A layer between an operator and the API server that logs writes, and can crash or delay the operator at a write.
+//! A layer between an operator and the API server that logs writes, and can crash or delay the operator at a
+//! write.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -14,16 +14,15 @@ use tower::{BoxError, Layer, Service};
 
 /// A write that the API server answered.
 #[derive(Clone, Debug)]
-pub(crate) struct Write {
-    /// `POST`, `PUT`, `PATCH` or `DELETE`.
+pub(crate) struct RecordedWrite {
     pub(crate) method: Method,
-    /// The path below the server's address.
+    /// The path of the request's URL.
     pub(crate) path: String,
     pub(crate) at: Instant,
 }
 
-impl Write {
-    /// `PATCH services/pg-pgwrite`, whatever the group and namespace.
+impl RecordedWrite {
+    /// Formats the write without API group and namespace, such as `PATCH services/pg-pgwrite`.
     pub(crate) fn summary(&self) -> String {
         let namespaced = self.path.split_once("/namespaces/").map_or("", |(_, rest)| rest);
         let what = namespaced.split_once('/').map_or(self.path.as_str(), |(_, what)| what);
@@ -31,38 +30,38 @@ impl Write {
     }
 }
 
-type Which = Box<dyn Fn(&Method, &str) -> bool + Send>;
+type WriteFilter = Box<dyn Fn(&Method, &str) -> bool + Send>;
 type Hook = Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>;
 
 #[derive(Default)]
-struct State {
-    writes: Vec<Write>,
+struct TrafficState {
+    writes: Vec<RecordedWrite>,
     /// The number of writes left before the crash.
     left: Option<usize>,
-    hook: Option<(Which, Hook)>,
+    hook: Option<(WriteFilter, Hook)>,
 }
 
 /// The traffic of one operator. After its crash, no request reaches the server and no response comes back.
 #[derive(Clone)]
 pub(crate) struct Traffic {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<TrafficState>>,
     crashed: watch::Sender<bool>,
 }
 
 impl Traffic {
     /// The operator crashes after `writes` writes: the last one takes effect, but its response is lost.
     pub(crate) fn new(writes: Option<usize>) -> Self {
-        let state = State { left: writes, ..State::default() };
+        let state = TrafficState { left: writes, ..TrafficState::default() };
         Self { state: Arc::new(Mutex::new(state)), crashed: watch::channel(writes == Some(0)).0 }
     }
 
-    pub(crate) fn writes(&self) -> Vec<Write> {
+    pub(crate) fn writes(&self) -> Vec<RecordedWrite> {
         self.state.lock().unwrap().writes.clone()
     }
 
-    /// Summaries of the writes since `then`.
+    /// Returns the summaries of the writes since `then`.
     pub(crate) fn since(&self, then: Instant) -> Vec<String> {
-        self.writes().iter().filter(|write| write.at >= then).map(Write::summary).collect()
+        self.writes().iter().filter(|write| write.at >= then).map(RecordedWrite::summary).collect()
     }
 
     pub(crate) fn crashed(&self) -> bool {
@@ -72,24 +71,24 @@ impl Traffic {
     /// Delays the first write that matches `which` until `act` has run.
     pub(crate) fn before<F>(
         &self,
-        which: impl Fn(&Method, &str) -> bool + Send + 'static,
+        filter: impl Fn(&Method, &str) -> bool + Send + 'static,
         act: impl FnOnce() -> F + Send + 'static,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.state.lock().unwrap().hook = Some((Box::new(which), Box::new(move || Box::pin(act()))));
+        self.state.lock().unwrap().hook = Some((Box::new(filter), Box::new(move || Box::pin(act()))));
     }
 
-    fn hook_of(&self, method: &Method, path: &str) -> Option<Hook> {
+    fn take_hook(&self, method: &Method, path: &str) -> Option<Hook> {
         let mut state = self.state.lock().unwrap();
-        let fits = state.hook.as_ref().is_some_and(|(which, _)| which(method, path));
+        let fits = state.hook.as_ref().is_some_and(|(filter, _)| filter(method, path));
         if fits { state.hook.take().map(|(_, hook)| hook) } else { None }
     }
 
     /// Records a write. Returns true if the operator crashes after it.
-    fn note(&self, method: Method, path: String) -> bool {
+    fn record_write(&self, method: Method, path: String) -> bool {
         let mut state = self.state.lock().unwrap();
-        state.writes.push(Write { method, path, at: Instant::now() });
+        state.writes.push(RecordedWrite { method, path, at: Instant::now() });
         state.left = state.left.map(|left| left.saturating_sub(1));
         let dead = state.left == Some(0);
         if dead {
@@ -107,7 +106,7 @@ impl<S> Layer<S> for Traffic {
     }
 }
 
-/// A client's service behind [`Traffic`].
+/// The Tower service that passes a client's requests through [`Traffic`].
 pub(crate) struct RecordingService<S> {
     inner: Arc<AsyncMutex<S>>,
     traffic: Traffic,
@@ -120,7 +119,7 @@ where
 {
     type Response = Response<Box<DynBody>>;
     type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -132,7 +131,7 @@ where
             let (method, path) = (request.method().clone(), request.uri().path().to_owned());
             let dry = request.uri().query().is_some_and(|query| query.contains("dryRun"));
             let writes = method != Method::GET && !dry;
-            if writes && let Some(hook) = traffic.hook_of(&method, &path) {
+            if writes && let Some(hook) = traffic.take_hook(&method, &path) {
                 hook().await;
             }
             if traffic.crashed() {
@@ -144,7 +143,7 @@ where
                 inner.call(request)
             };
             let answer = answer.await;
-            if (writes && traffic.note(method, path)) || traffic.crashed() {
+            if (writes && traffic.record_write(method, path)) || traffic.crashed() {
                 return std::future::pending().await;
             }
             answer
