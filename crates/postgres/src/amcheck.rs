@@ -1,21 +1,23 @@
 //! Checks the structure of tables and B-tree indexes, as `pg_amcheck` does by default.
 //!
-//! That program would leave the extension `amcheck` in every database. Here it exists only within a transaction that is
-//! rolled back. Tested by `tests/servers/checks.rs`.
+//! `pg_amcheck` would leave the extension `amcheck` installed in every database, so this module creates it
+//! only inside a transaction that is rolled back. Tested by `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
 use crate::layout::Layout;
 use crate::session::{ConnectError, Session, SqlError};
 
-/// Callers end a check when it stalls, so this bound of a statement is only the last resort.
-const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Only a last resort, because callers cancel a check as soon as it stalls.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The extension may exist in any schema and version, so it is created anew. No event trigger fires for a `replica`.
+/// Recreates the extension, because an existing one may have any schema and version.
+/// `session_replication_role = replica` keeps users' event triggers from firing.
 const PREPARE: &str =
     "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
     DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";
-/// A prepared transaction keeps its locks through a restore, so both checks leave out what is locked exclusively.
+/// Both checks skip exclusively locked relations, because a prepared transaction keeps its locks through a
+/// restore and would block them.
 const TABLES: &str = "
     WITH tables AS MATERIALIZED (
         SELECT c.oid FROM pg_class c JOIN pg_am a ON a.oid = c.relam
@@ -33,14 +35,14 @@ const INDEXES: &str = "
 pub enum AmcheckError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// A damaged index is reported in this way, too.
+    /// Includes damaged indexes, which PostgreSQL reports as an SQL error.
     #[error(transparent)]
     Sql(#[from] SqlError),
     #[error("{0}")]
     DamagedTable(String),
 }
 
-/// The databases that can be checked; none if the image lacks the extension.
+/// Lists the databases that can be checked. The list is empty if the image lacks the extension.
 pub async fn list_databases(session: &Session) -> Result<Vec<String>, SqlError> {
     const QUERY: &str =
         "SELECT ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2
@@ -52,18 +54,18 @@ pub async fn list_databases(session: &Session) -> Result<Vec<String>, SqlError> 
 #[derive(Debug)]
 pub struct Amcheck {
     session: Session,
-    /// The server's process, whose work shows whether the check advances.
+    /// The backend's process id, with which the caller measures the progress of the check.
     pub process: i32,
 }
 
 impl Amcheck {
     pub async fn open(layout: &Layout, database: &str) -> Result<Self, AmcheckError> {
-        let session = Session::open_database(layout, database, WEEK).await?;
+        let session = Session::open_database(layout, database, STATEMENT_TIMEOUT).await?;
         let process = session.value("find the session's process", "SELECT pg_backend_pid()", &[]).await?;
         Ok(Self { session, process })
     }
 
-    /// Fails at the first damage.
+    /// Checks all tables, then all indexes, and fails at the first corruption.
     pub async fn run(self) -> Result<(), AmcheckError> {
         self.session.batch("install amcheck", PREPARE).await?;
         if let Some(damage) = self.session.value("verify the tables", TABLES, &[]).await? {

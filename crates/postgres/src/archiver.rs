@@ -1,8 +1,9 @@
 //! Suspends archiving before a stop, because a slow `archive_command` can delay a fast stop by minutes (P17).
 //!
-//! First `archive_command` becomes empty, then the processes of the running command are ended, since PostgreSQL waits
-//! for them. The archiver itself is never signalled. Nothing is lost, because a segment stays in `pg_wal` until it is
-//! archived. `archive_mode` stays as it is, since a change needs a restart. Tested by `tests/servers/planned_stop.rs`.
+//! It empties `archive_command` and then terminates the command that is running, because PostgreSQL would
+//! wait for it. The archiver itself is never signaled. No WAL is lost, because a segment stays in `pg_wal`
+//! until it is archived. `archive_mode` is left alone, since changing it needs a restart. Tested by
+//! `tests/servers/planned_stop.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,28 +31,28 @@ pub enum ArchiverError {
     Sql(#[from] SqlError),
     #[error("cannot end the archive command")]
     Processes(#[source] std::io::Error),
-    #[error("the archive command runs on after {bound:?}")]
-    Left { bound: Duration },
+    #[error("the archive command runs on after {timeout:?}")]
+    StillRunning { timeout: Duration },
 }
 
-/// Empties `archive_command` on a running server and ends the command that runs now. Does nothing if `settings` do not
-/// archive. The next start renders the settings again, and archiving continues.
+/// Empties `archive_command` on a running server and terminates the running command. Does nothing if
+/// archiving is off in `settings`. Archiving resumes at the next start, which renders the settings again.
 pub async fn suspend(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), ArchiverError> {
     if settings.protocol.archive == Archive::Off {
         return Ok(());
     }
-    let deadline = Deadline::after(bound);
+    let deadline = Deadline::after(timeout);
     let mut held = settings.clone();
     held.protocol.archive = Archive::Held;
     held.write_protocol(layout).await?;
-    reload(layout, session, bound).await?;
-    // The archiver reloads later than the postmaster and may start the command again until then. So wait until no
-    // command runs and the archiver is idle, too (P13).
+    reload(layout, session, timeout).await?;
+    // The archiver reloads later than the postmaster and may start the command again until then. So wait
+    // until no command runs and the archiver is idle, too (P13).
     loop {
         let archivers = find_archivers(session).await?;
         let mut running = 0;
@@ -65,17 +66,17 @@ pub async fn suspend(
             return Ok(());
         }
         if deadline.passed() {
-            return Err(ArchiverError::Left { bound });
+            return Err(ArchiverError::StillRunning { timeout });
         }
         deadline.sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Removes the `.done` marks of archived segments while no server runs. PostgreSQL then archives these segments again,
-/// or finds that they are archived, before it removes one.
+/// Removes the `.done` files of archived segments. No server may be running. PostgreSQL then runs
+/// `archive_command` for these segments again before it removes them.
 pub fn remove_archived_marks(data: &Path) -> Result<(), DurableError> {
     let status = data.join("pg_wal/archive_status");
-    let failed = |source| DurableError { step: "list", path: status.clone(), source };
+    let failed = DurableError::at("list", &status);
     for entry in std::fs::read_dir(&status).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.extension().is_some_and(|extension| extension == "done") {
@@ -85,7 +86,7 @@ pub fn remove_archived_marks(data: &Path) -> Result<(), DurableError> {
     Ok(())
 }
 
-/// The files of `pg_wal` that PostgreSQL has finished and not marked as archived.
+/// Lists the files of `pg_wal` that are complete but not archived yet.
 pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
     let list = || {
         let mut files = BTreeSet::new();
@@ -95,8 +96,8 @@ pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
         }
         std::io::Result::Ok(files)
     };
-    // If two segments are finished during a listing, the listing may show only the later one. A second listing is
-    // complete up to the last file of the first.
+    // If two segments are completed during a listing, it may show only the later one. A second listing has no
+    // such gap up to the newest file of the first listing.
     let Some(newest) = list()?.pop_last() else { return Ok(BTreeSet::new()) };
     Ok(list()?.into_iter().filter(|file| *file <= newest).collect())
 }
@@ -106,7 +107,7 @@ pub async fn is_waiting(layout: &Layout, file: &str) -> std::io::Result<bool> {
     tokio::fs::try_exists(layout.wal().join(format!("archive_status/{file}.ready"))).await
 }
 
-/// The process id of the archiver, if there is one, and whether it waits for work.
+/// Returns the archiver's process id and whether it is idle. The list is empty if no archiver runs.
 async fn find_archivers(session: &Session) -> Result<Vec<(i32, bool)>, SqlError> {
     const WHAT: &str = "find the archiver";
     const QUERY: &str = "\

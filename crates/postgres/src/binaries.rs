@@ -6,7 +6,6 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A major version of PostgreSQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Major(pub u16);
 
@@ -16,7 +15,6 @@ impl fmt::Display for Major {
     }
 }
 
-/// The major versions that this crate supports.
 pub const SUPPORTED: std::ops::RangeInclusive<Major> =
     Major(::parameters::OLDEST_MAJOR)..=Major(::parameters::NEWEST_MAJOR);
 
@@ -24,13 +22,11 @@ pub const SUPPORTED: std::ops::RangeInclusive<Major> =
 pub const PROGRAMS: &[&str] =
     &["initdb", "pg_basebackup", "pg_controldata", "pg_rewind", "pg_waldump", "postgres"];
 
-/// Why no usable programs were found.
 #[derive(Debug, thiserror::Error)]
 pub enum BinariesError {
-    /// No directory holds all of [`PROGRAMS`] of a wanted major.
-    #[error("no PostgreSQL{} server programs in {}", wanted.map(|m| format!(" {m}")).unwrap_or_default(), searched(places))]
+    /// No directory has all of [`PROGRAMS`] in a suitable major version.
+    #[error("no PostgreSQL{} server programs in {}", wanted.map(|m| format!(" {m}")).unwrap_or_default(), join_paths(places))]
     NotFound {
-        /// The major that was asked for.
         wanted: Option<Major>,
         /// The major versions that were found, supported or not.
         found: Vec<Major>,
@@ -45,7 +41,7 @@ pub enum BinariesError {
     },
 }
 
-fn searched(places: &[PathBuf]) -> String {
+fn join_paths(places: &[PathBuf]) -> String {
     places.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -57,33 +53,29 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds the programs for the data directory if it exists, otherwise those of `wanted`, otherwise the newest
-    /// supported ones.
+    /// Finds the programs for the major version of the data directory. Without a data directory it uses
+    /// `wanted`, and without that the newest supported version.
     ///
-    /// Searches `PATH`, then the directories of Debian, of well-known container images and of the RPM packages. Runs
-    /// `postgres --version` in each.
+    /// Searches `PATH`, then the directories of Debian, of well-known container images and of the RPM
+    /// packages. Runs `postgres --version` in each.
     pub fn discover(data: Option<&Path>, wanted: Option<Major>) -> Result<Self, BinariesError> {
-        let wanted = match data.map(version_of).transpose()?.flatten() {
-            Some(of_data) => Some(of_data),
-            None => wanted,
-        };
-        let places = places();
-        let all: Vec<Self> = places.iter().filter_map(|place| Self::at(place)).collect();
+        let wanted = data.map(version_of).transpose()?.flatten().or(wanted);
+        let places = search_directories();
+        let all: Vec<Self> = places.iter().filter_map(|directory| Self::at(directory)).collect();
         let fits = |b: &&Self| SUPPORTED.contains(&b.major) && wanted.is_none_or(|w| w == b.major);
-        let mut fitting: Vec<&Self> = all.iter().filter(fits).collect();
-        // The sort is stable, so among equal versions the first directory wins, and `PATH` comes first.
-        fitting.sort_by_key(|b| std::cmp::Reverse(b.major));
-        let found = || all.iter().map(Self::major).collect();
-        fitting.first().copied().cloned().ok_or_else(|| BinariesError::NotFound {
+        // `min_by_key` returns the first of equal versions, so `PATH` wins over the other directories.
+        let newest = all.iter().filter(fits).min_by_key(|b| std::cmp::Reverse(b.major));
+        newest.cloned().ok_or_else(|| BinariesError::NotFound {
             wanted,
-            found: found(),
+            found: all.iter().map(Self::major).collect(),
             places,
         })
     }
 
     /// The programs of every supported major version that is installed.
     pub fn installed() -> Vec<Self> {
-        let mut found: Vec<Self> = places().iter().filter_map(|place| Self::at(place)).collect();
+        let mut found: Vec<Self> =
+            search_directories().iter().filter_map(|directory| Self::at(directory)).collect();
         found.retain(|b| SUPPORTED.contains(&b.major));
         found.sort_by_key(|b| b.major);
         found.dedup_by_key(|b| b.major);
@@ -92,8 +84,8 @@ impl Binaries {
 
     /// The programs in this directory, if all of [`PROGRAMS`] are there.
     pub fn at(directory: &Path) -> Option<Self> {
-        // Some directories have links to only a few programs, so follow the link to the real directory. Debian's
-        // `/usr/bin` has only wrappers of client programs and does not count.
+        // Some directories have links to only a few programs, so follow the link to the real directory.
+        // Debian's `/usr/bin` has only wrappers of client programs and does not count.
         let postgres = directory.join("postgres").canonicalize().ok()?;
         let directory = postgres.parent()?.to_owned();
         if !PROGRAMS.iter().all(|program| directory.join(program).is_file()) {
@@ -108,7 +100,6 @@ impl Binaries {
         self.major
     }
 
-    /// The path of one program.
     pub fn program(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -121,17 +112,13 @@ impl Binaries {
 /// The major version in `PG_VERSION` of a data directory; `None` if there is no such file.
 pub fn version_of(data: &Path) -> Result<Option<Major>, BinariesError> {
     let path = data.join("PG_VERSION");
-    match std::fs::read_to_string(&path) {
-        Ok(text) => match text.trim().parse() {
-            Ok(major) => Ok(Some(Major(major))),
-            Err(error) => Err(BinariesError::Version {
-                path,
-                source: io::Error::new(io::ErrorKind::InvalidData, format!("{text:?}: {error}")),
-            }),
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(BinariesError::Version { path, source }),
-    }
+    let failed = |source| BinariesError::Version { path: path.clone(), source };
+    let text = match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(failed)?,
+    };
+    let invalid = |error| failed(io::Error::new(io::ErrorKind::InvalidData, format!("{text:?}: {error}")));
+    Ok(Some(Major(text.trim().parse().map_err(invalid)?)))
 }
 
 fn parse_version(text: &str) -> Option<Major> {
@@ -140,7 +127,7 @@ fn parse_version(text: &str) -> Option<Major> {
     digits.parse().ok().map(Major)
 }
 
-fn places() -> Vec<PathBuf> {
+fn search_directories() -> Vec<PathBuf> {
     let mut places: Vec<PathBuf> =
         std::env::var_os("PATH").map(|p| std::env::split_paths(&p).collect()).unwrap_or_default();
     for major in (SUPPORTED.start().0..=SUPPORTED.end().0).rev() {

@@ -1,8 +1,9 @@
 //! Runs users' SQL checks, which must return true in a restored database.
 //!
-//! Checks log in as an ordinary role, because SQL in a superuser's session can always regain superuser rights.
-//! `pg_hba.conf` allows that login only while the gate is closed (`Hba::checked`). Each check must be a single
-//! statement and runs in a read-only transaction. Tested by `tests/servers/checks.rs`.
+//! Checks log in as an ordinary role, because SQL in a superuser's session can always regain superuser
+//! rights. While the gate keeps all other clients out, `pg_hba.conf` has one line for this login
+//! (`Hba::checked`). Each check must be a single statement and runs in a read-only transaction. Tested by
+//! `tests/servers/checks.rs`.
 
 use std::time::Duration;
 
@@ -11,31 +12,25 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Column, Config, NoTls};
 
 use crate::layout::Layout;
-use crate::session::{APPLICATION_NAME, ConnectError, classify};
+use crate::session::{APPLICATION_NAME, ConnectError, classify_connect_error};
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 
-/// Disables timeouts of the role or database, which are meant for the application. All other settings stay as the
-/// application sees them, in particular `search_path`.
+/// Disables timeouts of the role or database, which are meant for the application. All other settings stay as
+/// the application sees them, in particular `search_path`.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0";
 
-/// Why a check does not hold, or could not be run.
+/// Why a check failed or could not be run.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     #[error("no session as {role:?}")]
-    Connect {
-        /// The role that the checks run as.
-        role: String,
-        source: ConnectError,
-    },
-    /// The role could do anything to the server.
+    Connect { role: String, source: ConnectError },
     #[error(
         "the role {0:?} is a superuser, and checks run only as an ordinary role: ALTER ROLE … NOSUPERUSER"
     )]
     Superuser(String),
-    /// PostgreSQL refuses the statement.
+    /// PostgreSQL rejected the statement.
     #[error("{0}")]
     Refused(String),
-    /// The answer is not one row that begins with true.
     #[error("it returns {0}, not one row whose first column is true")]
     NotTrue(&'static str),
     #[error(transparent)]
@@ -57,20 +52,17 @@ impl Drop for CheckSession {
 }
 
 impl CheckSession {
-    /// Logs in to the member's own server.
-    ///
-    /// # Errors
-    /// There is no session within `bound`, or the role is a superuser.
+    /// Logs in to the local server. Fails if that takes longer than `timeout` or if the role is a superuser.
     pub async fn open(
         layout: &Layout,
         database: &str,
         role: &str,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<Self, CheckError> {
         let failed = |source| CheckError::Connect { role: role.to_owned(), source };
-        let opened = tokio::time::timeout(bound, Self::connect(layout, database, role, bound)).await;
+        let opened = tokio::time::timeout(timeout, Self::connect(layout, database, role, timeout)).await;
         let (session, is_superuser) =
-            opened.map_err(|_| failed(ConnectError::Timeout(bound)))?.map_err(failed)?;
+            opened.map_err(|_| failed(ConnectError::Timeout(timeout)))?.map_err(failed)?;
         if is_superuser { Err(CheckError::Superuser(role.to_owned())) } else { Ok(session) }
     }
 
@@ -78,12 +70,14 @@ impl CheckSession {
         layout: &Layout,
         database: &str,
         role: &str,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(Self, bool), ConnectError> {
         // Names are schema-qualified, because objects in the role's `search_path` could shadow them.
-        const WHO: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.current_setting('is_superuser')";
+        const IDENTIFY: &str =
+            "SELECT pg_catalog.pg_backend_pid(), pg_catalog.current_setting('is_superuser')";
         // PostgreSQL 15 and 16 lack `transaction_timeout` and would refuse a connection with it in `OPTIONS`.
-        const LIFT: &str = "SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
+        const DISABLE_TRANSACTION_TIMEOUT: &str =
+            "SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings
                              WHERE name OPERATOR(pg_catalog.=) 'transaction_timeout'";
         let mut config = Config::new();
         config
@@ -93,7 +87,7 @@ impl CheckSession {
             .dbname(database)
             .application_name(APPLICATION_NAME)
             .options(OPTIONS);
-        let failed = |error| classify(error, bound);
+        let failed = |error| classify_connect_error(error, timeout);
         let (client, connection) = config.connect(NoTls).await.map_err(failed)?;
         let driver = tokio::spawn(async move {
             if let Err(error) = connection.await {
@@ -101,27 +95,25 @@ impl CheckSession {
             }
         });
         let mut session = Self { client, driver, process: 0 };
-        session.client.query(LIFT, &[]).await.map_err(failed)?;
-        let row = session.client.query_one(WHO, &[]).await.map_err(failed)?;
+        session.client.query(DISABLE_TRANSACTION_TIMEOUT, &[]).await.map_err(failed)?;
+        let row = session.client.query_one(IDENTIFY, &[]).await.map_err(failed)?;
         session.process = row.try_get(0).map_err(failed)?;
         let is_superuser: String = row.try_get(1).map_err(failed)?;
         Ok((session, is_superuser != "off"))
     }
 
-    /// The backend's process id, to measure a check's progress ([`crate::process_work::ProcessWork::of_session`]).
+    /// The backend's process id, to measure a check's progress
+    /// ([`crate::process_work::ProcessWork::of_session`]).
     pub fn process(&self) -> i32 {
         self.process
     }
 
-    /// Runs one statement, for as long as `sample` shows progress.
-    ///
-    /// # Errors
-    /// If the statement does not return true, stalls, or is refused by PostgreSQL.
+    /// Runs one statement for as long as `sample` shows progress. Fails unless the statement returns true.
     pub async fn check(&mut self, sql: &str, sample: impl FnMut() -> Sample) -> Result<(), CheckError> {
-        run_unless_stalled(self.run(sql), sample).await?
+        run_unless_stalled(self.evaluate(sql), sample).await?
     }
 
-    async fn run(&mut self, sql: &str) -> Result<(), CheckError> {
+    async fn evaluate(&mut self, sql: &str) -> Result<(), CheckError> {
         // An early return drops the transaction, which rolls it back.
         let transaction = self.client.build_transaction().read_only(true).start().await?;
         // Preparing rejects multiple statements and gives the column types before anything runs.
@@ -152,7 +144,7 @@ impl CheckSession {
 impl From<tokio_postgres::Error> for CheckError {
     /// Prefers PostgreSQL's own message if there is one.
     fn from(error: tokio_postgres::Error) -> Self {
-        let said = error.as_db_error().map(|said| said.message().to_owned());
-        Self::Refused(said.unwrap_or_else(|| error.to_string()))
+        let reported = error.as_db_error().map(|reported| reported.message().to_owned());
+        Self::Refused(reported.unwrap_or_else(|| error.to_string()))
     }
 }

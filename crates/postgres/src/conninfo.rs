@@ -1,11 +1,10 @@
-//! libpq connection strings.
+//! Builds the libpq connection strings with which a member streams, clones and rewinds.
 //!
-//! They never contain a password, since members authenticate by certificate. Every integration test that clones or
-//! streams tests them against libpq.
+//! They never contain a password, since members authenticate by certificate. Every integration test that
+//! clones or streams tests them against libpq.
 
-use std::fmt::Write;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use ha::Incarnation;
 
@@ -16,7 +15,7 @@ pub struct ClientTls {
     pub certificate: PathBuf,
     /// The key (PEM). libpq refuses a file that others can read.
     pub key: PathBuf,
-    /// The authorities that are trusted (PEM).
+    /// The trusted CA certificates (PEM).
     pub authority: PathBuf,
 }
 
@@ -32,9 +31,9 @@ pub struct Upstream {
     pub tls: ClientTls,
 }
 
-/// The purpose of a connection, which decides its application name (§2, Names in PostgreSQL).
+/// Decides the application name and the timeouts of a connection (§2, Names in PostgreSQL).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ConnectionPurpose {
     /// The member's stream. Its application name counts in `synchronous_standby_names`.
     Stream,
     /// A clone. It reports flush positions too, so it must not have the member's application name (P14).
@@ -42,8 +41,7 @@ pub enum Purpose {
     Rewind,
 }
 
-impl Purpose {
-    /// The application name of a member for this purpose.
+impl ConnectionPurpose {
     pub fn application_name(self, incarnation: Incarnation) -> String {
         match self {
             Self::Stream => ha::types::application_name(incarnation),
@@ -56,60 +54,50 @@ impl Purpose {
 impl Upstream {
     /// The connection string with which the member `incarnation` connects to this server.
     ///
-    /// The role is the member's own (`m_…`), proved by its certificate. A stream notices within 5 s that the server is
-    /// lost, because it can follow another one. A copy waits for two minutes, because it would have to start again.
-    pub fn conninfo(&self, incarnation: Incarnation, purpose: Purpose, database: Option<&str>) -> String {
-        let mut info = Conninfo::default();
-        info.set("hostaddr", &self.address.to_string());
-        info.set("host", &self.server_name);
-        info.set("port", &self.port.to_string());
-        info.set("user", &ha::types::application_name(incarnation));
+    /// The member logs in with its certificate, as its own role (`m_…`). A stream detects a lost server
+    /// within 5 s, so that the standby can follow another leader. A clone or rewind waits two minutes,
+    /// because giving up means starting the copy over.
+    pub fn conninfo(
+        &self,
+        incarnation: Incarnation,
+        purpose: ConnectionPurpose,
+        database: Option<&str>,
+    ) -> String {
+        let mut pairs = Vec::new();
+        let mut set = |key: &str, value: &str| {
+            pairs.push(format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'")));
+        };
+        set("hostaddr", &self.address.to_string());
+        set("host", &self.server_name);
+        set("port", &self.port.to_string());
+        set("user", &ha::types::application_name(incarnation));
         if let Some(database) = database {
-            info.set("dbname", database);
+            set("dbname", database);
         }
-        info.set("application_name", &purpose.application_name(incarnation));
-        info.set("sslmode", "verify-full");
-        info.set_path("sslcert", &self.tls.certificate);
-        info.set_path("sslkey", &self.tls.key);
-        info.set_path("sslrootcert", &self.tls.authority);
-        info.set("ssl_min_protocol_version", "TLSv1.2");
-        info.set("gssencmode", "disable");
-        info.set("connect_timeout", "5");
-        info.set("keepalives", "1");
-        if purpose == Purpose::Stream {
-            info.set("keepalives_idle", "2");
-            info.set("keepalives_interval", "1");
-            info.set("keepalives_count", "3");
-            info.set("tcp_user_timeout", "5000");
+        set("application_name", &purpose.application_name(incarnation));
+        set("sslmode", "verify-full");
+        set("sslcert", &self.tls.certificate.to_string_lossy());
+        set("sslkey", &self.tls.key.to_string_lossy());
+        set("sslrootcert", &self.tls.authority.to_string_lossy());
+        set("ssl_min_protocol_version", "TLSv1.2");
+        set("gssencmode", "disable");
+        set("connect_timeout", "5");
+        set("keepalives", "1");
+        if purpose == ConnectionPurpose::Stream {
+            set("keepalives_idle", "2");
+            set("keepalives_interval", "1");
+            set("keepalives_count", "3");
+            set("tcp_user_timeout", "5000");
         } else {
-            info.set("keepalives_idle", "30");
-            info.set("keepalives_interval", "10");
-            info.set("keepalives_count", "9");
-            info.set("tcp_user_timeout", "120000");
-            // The program does not answer while it flushes to a slow disk, so the server's timeout for standbys is too
-            // short.
-            info.set("options", "-c wal_sender_timeout=10min");
+            set("keepalives_idle", "30");
+            set("keepalives_interval", "10");
+            set("keepalives_count", "9");
+            set("tcp_user_timeout", "120000");
+            // `pg_basebackup` does not answer while it flushes to a slow disk, so it needs a longer timeout
+            // than a standby.
+            set("options", "-c wal_sender_timeout=10min");
         }
-        info.0
-    }
-}
-
-/// A connection string under construction.
-#[derive(Debug, Default)]
-struct Conninfo(String);
-
-impl Conninfo {
-    fn set(&mut self, key: &str, value: &str) {
-        if !self.0.is_empty() {
-            self.0.push(' ');
-        }
-        let value = value.replace('\\', "\\\\").replace('\'', "\\'");
-        // Writing to a String cannot fail.
-        let _ = write!(self.0, "{key}='{value}'");
-    }
-
-    fn set_path(&mut self, key: &str, path: &Path) {
-        self.set(key, &path.to_string_lossy());
+        pairs.join(" ")
     }
 }
 
@@ -126,7 +114,7 @@ mod tests {
             port: 5432,
             tls,
         };
-        let stream = upstream.conninfo(Incarnation(0xAB), Purpose::Stream, None);
+        let stream = upstream.conninfo(Incarnation(0xAB), ConnectionPurpose::Stream, None);
         assert!(
             stream
                 .starts_with("hostaddr='10.0.0.1' host='pg-0.pg-pods' port='5432' user='m_00000000000000ab'")
@@ -134,7 +122,7 @@ mod tests {
         assert!(stream.contains(r"sslkey='/k\'' sslrootcert='/x\\y'"), "{stream}");
         assert!(stream.contains("application_name='m_00000000000000ab'"));
         assert!(!stream.contains("wal_sender_timeout"), "a standby that does not answer is noticed soon");
-        let clone = upstream.conninfo(Incarnation(0xAB), Purpose::Clone, Some("postgres"));
+        let clone = upstream.conninfo(Incarnation(0xAB), ConnectionPurpose::Clone, Some("postgres"));
         assert!(
             clone.contains("application_name='c_00000000000000ab'") && clone.contains("dbname='postgres'")
         );

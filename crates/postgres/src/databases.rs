@@ -1,9 +1,10 @@
-//! Creates, changes and drops the roles and databases that Kubernetes resources ask for. Every function can be
-//! repeated.
+//! Creates, changes and drops the roles and databases that Kubernetes resources ask for. Every function is
+//! idempotent.
 //!
-//! Names can be reused, so the [`registry`] records which resource an object belongs to. An object that is in the
-//! registry but not in the database was dropped by a user and is not created again. Only [`contents`] runs statements
-//! inside the databases, whose owners could have prepared something there. Tested by `tests/servers/databases.rs`.
+//! Names can be reused, so the [`registry`] records which resource an object belongs to. An object that is in
+//! the registry but not in the database was dropped by a user and is not created again. Only [`contents`]
+//! runs statements inside users' databases, where an owner could have planted malicious objects. Tested by
+//! `tests/servers/databases.rs`.
 
 mod contents;
 mod registry;
@@ -15,13 +16,12 @@ use crate::scram::Verifier;
 use crate::session::{Session, SqlError, column};
 
 use contents::MAX_CRASHES;
-use registry::{Entry, Registry};
+use registry::{Registry, RegistryEntry};
 
 pub use contents::{Access, DatabaseContents, Extension, ensure_contents};
 
 pub(crate) use registry::REGISTRY_ROLE;
 
-/// The kind of an object that has a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectKind {
@@ -70,11 +70,11 @@ pub struct DatabaseSpec {
     pub claim: Claim,
     pub name: String,
     pub owner: String,
-    /// The UID of the resource that must have created the owner.
+    /// If set, the owner must be the role that the PostgresRole with this UID has created.
     pub owner_uid: Option<String>,
 }
 
-/// Why a role or database is not as it was asked for.
+/// Why a role or database could not be made to match its resource.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabasesError {
     #[error("not a usable name: {0}")]
@@ -106,7 +106,7 @@ pub enum DatabasesError {
         "PostgreSQL ended {MAX_CRASHES} times while it made the extension {0:?}, which is not tried again; take it out of \
          spec.extensions, and add it again once its cause is gone, such as too little memory"
     )]
-    Ends(String),
+    CrashingExtension(String),
     /// Another role owns the schema and could plant objects there that an extension's script would use.
     #[error(
         "the schema {schema:?} belongs to the role {owner:?}, who could harm an extension there; name another schema for the \
@@ -120,13 +120,13 @@ pub enum DatabasesError {
 /// Describes an error with PostgreSQL's own message, detail and hint, if there are any.
 fn describe_sql_error(error: &SqlError) -> String {
     let SqlError::Failed { source, .. } = error else { return error.to_string() };
-    let Some(said) = source.as_db_error() else { return format!("{error}: {source}") };
-    let more = [said.detail(), said.hint()].into_iter().flatten().map(|more| format!(" ({more})"));
-    format!("{error}: PostgreSQL says: {}{}", said.message(), more.collect::<String>())
+    let Some(reported) = source.as_db_error() else { return format!("{error}: {source}") };
+    let more = [reported.detail(), reported.hint()].into_iter().flatten().map(|more| format!(" ({more})"));
+    format!("{error}: PostgreSQL says: {}{}", reported.message(), more.collect::<String>())
 }
 
-/// Creates a role, or applies what has changed in its resource. True if the role's password may differ from the one in
-/// the Secret, because somebody set it by SQL.
+/// Creates a role, or applies what has changed in its resource. Returns true if the role's password may
+/// differ from the one in the Secret because a user has set it by SQL.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     in_transaction(session, ensure_role_in_transaction(session, role)).await
 }
@@ -134,15 +134,17 @@ pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, Dat
 async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     let mut registry = Registry::read(session).await?;
     let name = quote_identifier(&role.name)?;
-    let mine = registry.of(&role.claim.uid, ObjectKind::Role, &role.name).cloned();
+    let recorded = registry.of(&role.claim.uid, ObjectKind::Role, &role.name).cloned();
     let salt = role.password.as_ref().map(|password| password.verifier.salt_text());
     let mut statements = Vec::new();
-    let there = ExistingRole::read(session, &role.name).await?;
+    let existing = ExistingRole::read(session, &role.name).await?;
     let login = if role.login { "LOGIN" } else { "NOLOGIN" };
-    let same = mine.as_ref().filter(|mine| mine.oid == there.as_ref().map(|there| there.oid));
-    let groups = same.map(|mine| mine.member_of.clone()).unwrap_or_default();
-    // Apply only what has changed in the resource since the last time, so that a user's changes by SQL stay.
-    let (change_login, change_password) = match (&there, mine) {
+    let same =
+        recorded.as_ref().filter(|recorded| recorded.oid == existing.as_ref().map(|existing| existing.oid));
+    let groups = same.map(|recorded| recorded.member_of.clone()).unwrap_or_default();
+    // Apply only what has changed in the resource since the last call, so that users' changes by SQL are
+    // kept.
+    let (change_login, change_password) = match (&existing, recorded) {
         (None, Some(_)) => {
             return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
         }
@@ -152,20 +154,24 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
             ));
             (false, true)
         }
-        (Some(there), Some(mine)) if mine.oid == Some(there.oid) => {
-            (mine.login != Some(role.login), mine.password != salt)
+        (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => {
+            (recorded.login != Some(role.login), recorded.password != salt)
         }
-        (Some(there), _) => {
+        (Some(existing), _) => {
             if !role.claim.adopt {
                 return Err(DatabasesError::Exists { kind: ObjectKind::Role, name: role.name.clone() });
             }
-            if there.privileged {
+            if existing.privileged {
                 return Err(DatabasesError::Privileged(role.name.clone()));
             }
             let chosen = role.password.as_ref().is_some_and(|password| !password.generated);
-            // Keep the present password, since clients may use it, unless it was set for an earlier resource.
-            let free = there.password.as_ref().is_none_or(|stored| registry.set_password(there.oid, stored));
-            (there.login != role.login, chosen || free)
+            // Clients may rely on the current password. So replace it only if the user chose the new one, or
+            // if the current one is missing or was set for an earlier resource.
+            let free = existing
+                .password
+                .as_ref()
+                .is_none_or(|stored| registry.is_password_from_resource(existing.oid, stored));
+            (existing.login != role.login, chosen || free)
         }
     };
     if change_login {
@@ -182,7 +188,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
         }
         statements.push(format!("GRANT {} TO {name}", quote_identifier(group)?));
     }
-    let mut stored = there.and_then(|there| there.password);
+    let mut stored = existing.and_then(|existing| existing.password);
     if let Some(password) = role.password.as_ref().filter(|_| change_password) {
         let verifier = password.verifier.as_str();
         statements.push(format!("ALTER ROLE {name} PASSWORD {}", quote_literal(verifier)?));
@@ -191,12 +197,12 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     if !statements.is_empty() {
         session.secret_batch("create a role", &statements.join("; ")).await?;
     }
-    let oid = ExistingRole::read(session, &role.name).await?.map(|there| there.oid);
-    let entry = Entry {
+    let oid = ExistingRole::read(session, &role.name).await?.map(|existing| existing.oid);
+    let entry = RegistryEntry {
         login: Some(role.login),
         password: salt,
         member_of: role.member_of.clone(),
-        ..Entry::new(ObjectKind::Role, &role.name, oid)
+        ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
     };
     registry.claim(session, &role.claim.uid, entry).await?;
     let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
@@ -205,54 +211,60 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 
 /// Creates a database, or changes its owner.
 ///
-/// `CREATE DATABASE` cannot be part of a transaction, so the registry gets an entry first. After a crash in between,
-/// the database is recognised by the owner with which it was to be created. True if the registry has grants or
-/// extensions of the database: [`ensure_contents`] then has to check them, even if the resource asks for none.
+/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. After a crash
+/// between the two, the database is recognized by its intended owner.
+///
+/// Returns true if the registry has grants or extension attempts for the database. The caller must then run
+/// [`ensure_contents`], even if the resource asks for no contents.
 pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Result<bool, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
     let (name, owner) = (quote_identifier(&database.name)?, quote_identifier(&database.owner)?);
     if let Some(by) = &database.owner_uid {
         let made = registry.of(by, ObjectKind::Role, &database.owner).and_then(|entry| entry.oid);
-        let there = ExistingRole::read(session, &database.owner).await?.map(|there| there.oid);
-        if made.is_none() || made != there {
+        let existing = ExistingRole::read(session, &database.owner).await?.map(|existing| existing.oid);
+        if made.is_none() || made != existing {
             return Err(DatabasesError::ForeignOwner(database.owner.clone()));
         }
     }
-    let mine = registry.of(uid, kind, &database.name).cloned();
-    let grants = mine.as_ref().map(|mine| mine.grants.clone()).unwrap_or_default();
-    // Remember the owner for whose tables rights were granted, so that they can be revoked after a change of owner.
-    let given_for = mine.as_ref().filter(|mine| !mine.grants.is_empty()).and_then(|mine| mine.owner.clone());
-    let begun = mine.as_ref().map(|mine| mine.begun.clone()).unwrap_or_default();
-    let entry = |oid| Entry {
+    let recorded = registry.of(uid, kind, &database.name).cloned();
+    let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
+    // Remember the owner for whose tables rights were granted, so that they can be revoked after a change of
+    // owner.
+    let granted_for = recorded
+        .as_ref()
+        .filter(|recorded| !recorded.grants.is_empty())
+        .and_then(|recorded| recorded.owner.clone());
+    let begun = recorded.as_ref().map(|recorded| recorded.begun.clone()).unwrap_or_default();
+    let entry = |oid| RegistryEntry {
         begun: begun.clone(),
-        owner: given_for.clone().or_else(|| Some(database.owner.clone())),
+        owner: granted_for.clone().or_else(|| Some(database.owner.clone())),
         grants: grants.clone(),
-        ..Entry::new(kind, &database.name, oid)
+        ..RegistryEntry::new(kind, &database.name, oid)
     };
-    let there = match (find_database(session, &database.name).await?, mine) {
-        (None, Some(mine)) if mine.oid.is_some() => {
+    let existing = match (ExistingDatabase::read(session, &database.name).await?, recorded) {
+        (None, Some(recorded)) if recorded.oid.is_some() => {
             return Err(DatabasesError::Dropped { kind, name: database.name.clone() });
         }
         (None, _) => {
             registry.claim(session, uid, entry(None)).await?;
             let make = format!("CREATE DATABASE {name} OWNER {owner}");
             session.batch("create a database", &make).await?;
-            find_database(session, &database.name).await?
+            ExistingDatabase::read(session, &database.name).await?
         }
-        (Some(there), mine) => {
-            let made = mine.is_some_and(|mine| is_same_database(&mine, &there));
+        (Some(existing), recorded) => {
+            let made = recorded.is_some_and(|recorded| existing.matches(&recorded));
             if !made && !database.claim.adopt {
                 return Err(DatabasesError::Exists { kind, name: database.name.clone() });
             }
-            Some(there)
+            Some(existing)
         }
     };
-    if there.as_ref().is_some_and(|there| there.1 != database.owner) {
+    if existing.as_ref().is_some_and(|existing| existing.owner != database.owner) {
         let give = format!("ALTER DATABASE {name} OWNER TO {owner}");
         session.batch("change the owner of a database", &give).await?;
     }
-    registry.claim(session, uid, entry(there.map(|there| there.0))).await?;
+    registry.claim(session, uid, entry(existing.map(|existing| existing.oid))).await?;
     Ok(!grants.is_empty() || !begun.is_empty())
 }
 
@@ -260,9 +272,9 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
 pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
     in_transaction(session, async {
         let mut registry = Registry::read(session).await?;
-        let mine = registry.of(uid, ObjectKind::Role, name).and_then(|mine| mine.oid);
-        let there = ExistingRole::read(session, name).await?.map(|there| there.oid);
-        if mine.is_some() && mine == there {
+        let recorded = registry.of(uid, ObjectKind::Role, name).and_then(|recorded| recorded.oid);
+        let existing = ExistingRole::read(session, name).await?.map(|existing| existing.oid);
+        if recorded.is_some() && recorded == existing {
             session.batch("drop a role", &format!("DROP ROLE {}", quote_identifier(name)?)).await?;
         }
         registry.forget(session, uid).await?;
@@ -271,13 +283,13 @@ pub async fn drop_role(session: &Session, uid: &str, name: &str) -> Result<(), D
     .await
 }
 
-/// Drops the database that belongs to the resource. Another database of the same name stays, and so does one that is in
-/// use. When this returns, the drop has reached the standbys that a commit waits for.
+/// Drops the database that belongs to the resource, and fails if it is in use. Another database of the same
+/// name stays. When this returns, the drop has reached the synchronous standbys.
 pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
     let mut registry = Registry::read(session).await?;
-    if let Some(mine) = registry.of(uid, ObjectKind::Database, name)
-        && let Some(there) = find_database(session, name).await?
-        && is_same_database(mine, &there)
+    if let Some(recorded) = registry.of(uid, ObjectKind::Database, name)
+        && let Some(existing) = ExistingDatabase::read(session, name).await?
+        && existing.matches(recorded)
     {
         session.batch("drop a database", &format!("DROP DATABASE {}", quote_identifier(name)?)).await?;
     }
@@ -288,27 +300,35 @@ pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(
     .await
 }
 
-/// Makes the commit of this transaction wait for standbys, because it must survive a failover. Only the timeout of the
-/// session applies: the server's `statement_timeout` would end the wait as if a standby had answered.
+/// Makes the commit of this transaction wait for standbys, because it must survive a failover. Only the
+/// client-side timeout applies, because `statement_timeout` would end the wait as if a standby had answered.
 async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
     const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
     Ok(session.batch("make a commit wait for standbys", WAIT).await?)
 }
 
-/// Whether this is the database of the entry: by its OID or, if a crash came before that was recorded, by its owner.
-fn is_same_database(mine: &Entry, there: &(u32, String)) -> bool {
-    mine.oid.map_or_else(|| mine.owner.as_ref() == Some(&there.1), |oid| oid == there.0)
+struct ExistingDatabase {
+    oid: u32,
+    owner: String,
 }
 
-async fn find_database(session: &Session, name: &str) -> Result<Option<(u32, String)>, SqlError> {
-    const WHAT: &str = "find a database";
-    const QUERY: &str =
-        "SELECT oid, pg_get_userbyid(datdba)::text FROM pg_database WHERE datname = $1::text::name";
-    let rows = session.rows(WHAT, QUERY, &[&name]).await?;
-    rows.first().map(|row| Ok((column(WHAT, row, 0)?, column(WHAT, row, 1)?))).transpose()
+impl ExistingDatabase {
+    async fn read(session: &Session, name: &str) -> Result<Option<Self>, SqlError> {
+        const WHAT: &str = "find a database";
+        const QUERY: &str =
+            "SELECT oid, pg_get_userbyid(datdba)::text FROM pg_database WHERE datname = $1::text::name";
+        let rows = session.rows(WHAT, QUERY, &[&name]).await?;
+        rows.first()
+            .map(|row| Ok(Self { oid: column(WHAT, row, 0)?, owner: column(WHAT, row, 1)? }))
+            .transpose()
+    }
+
+    /// Compares by OID, or by owner if a crash came before the OID was recorded.
+    fn matches(&self, entry: &RegistryEntry) -> bool {
+        entry.oid.map_or_else(|| entry.owner.as_ref() == Some(&self.owner), |oid| oid == self.oid)
+    }
 }
 
-/// A role in the database.
 struct ExistingRole {
     oid: u32,
     login: bool,
@@ -339,7 +359,8 @@ impl ExistingRole {
     }
 }
 
-/// Runs `work` in a transaction. If this future is dropped, the session is not used again, and PostgreSQL rolls back.
+/// Runs `work` in a transaction. If this future is dropped, the session is not used again, and PostgreSQL
+/// rolls back.
 async fn in_transaction<T>(
     session: &Session,
     work: impl Future<Output = Result<T, DatabasesError>>,

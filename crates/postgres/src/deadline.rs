@@ -1,4 +1,4 @@
-//! The end of a wait with a timeout.
+//! A deadline for polling loops.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     end: Instant,
-    bound: Duration,
+    timeout: Duration,
 }
 
 impl Deadline {
-    pub(crate) fn after(bound: Duration) -> Self {
-        Self { end: Instant::now() + bound, bound }
+    pub(crate) fn after(timeout: Duration) -> Self {
+        Self { end: Instant::now() + timeout, timeout }
     }
 
     /// The whole timeout, for messages.
-    pub(crate) fn bound(self) -> Duration {
-        self.bound
+    pub(crate) fn timeout(self) -> Duration {
+        self.timeout
     }
 
     /// The remaining time; zero when the deadline has passed.

@@ -1,22 +1,20 @@
 //! Copies the diverged WAL that a rewind would remove, and keeps it until a user deletes it (§4 step 10).
 //!
-//! It copies what the leader's history lacks: the segments from the fork on, those of later timelines, and the
-//! histories of these. A copy has a limited size and lists what it leaves out, so that it never fills the volume. It
-//! appears under its name only when it is complete, so the call can be repeated after a crash. Tested by
-//! `tests/servers/diverged_wal.rs`.
+//! It copies the files that the leader's history lacks: the segments from the fork on, and the segments and
+//! history files of later timelines. A copy is limited in size, so that it never fills the volume, and it
+//! lists the files that it left out. It gets its final name only when it is complete, so the call can be
+//! repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
 mod copy;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use ha::{Lsn, Position, Timeline};
+use ha::Position;
 use serde::{Deserialize, Serialize};
 
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::wal::SegmentSize;
-
-pub(crate) use copy::bytes_below;
 
 /// The file that lists the content of a kept directory.
 pub const MANIFEST: &str = "manifest.json";
@@ -36,7 +34,7 @@ pub struct LogFile {
 pub struct Manifest {
     /// The last position that this WAL shares with the leader's; `None` if it was unknown.
     pub fork: Option<Position>,
-    /// The files beside the manifest.
+    /// The files that were copied.
     pub files: Vec<LogFile>,
     /// Diverged files that exceeded the limit. If there are any, this copy is incomplete.
     pub left_out: Vec<LogFile>,
@@ -47,10 +45,6 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    pub fn bytes(&self) -> u64 {
-        self.files.iter().map(|f| f.bytes).sum()
-    }
-
     /// Whether all diverged WAL is here.
     pub fn is_complete(&self) -> bool {
         self.left_out.is_empty()
@@ -71,7 +65,6 @@ pub enum KeptContents {
 /// A directory that is kept until a user deletes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptDirectory {
-    /// The name of the directory.
     pub name: String,
     pub path: PathBuf,
     pub bytes: u64,
@@ -80,9 +73,9 @@ pub struct KeptDirectory {
 
 /// Copies the diverged WAL of a stopped server. Call it before every rewind. `None` if no WAL has diverged.
 ///
-/// `fork` is the last position that the leader's history shares with this WAL. If it is unknown, the newest segments
-/// are copied. `limit` caps the total bytes of all copies on this volume; a copy also takes at most half of the free
-/// space. The same content is not copied twice.
+/// `fork` is the last position that the leader's history shares with this WAL. If it is unknown, the newest
+/// segments are copied. `limit` caps the total bytes of all copies on this volume; a copy also takes at most
+/// half of the free space. The same content is not copied twice.
 pub async fn keep_aside(
     layout: &Layout,
     segment: SegmentSize,
@@ -97,25 +90,4 @@ pub async fn keep_aside(
 pub async fn list_kept(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> {
     let layout = layout.clone();
     durable::run_off_thread(&layout.diverged_wal(), move || copy::list(&layout)).await
-}
-
-/// The directory's name: timeline and position of the fork, both in hexadecimal.
-fn name_of(fork: Option<Position>, first: (Timeline, Lsn)) -> String {
-    let (timeline, lsn) = fork.map_or(first, |fork| (fork.timeline, fork.lsn));
-    format!("{:08X}-{:016X}", timeline.0, lsn.0)
-}
-
-/// Whether the file begins with a page of this segment. A segment that was recycled or created in advance has no
-/// content yet.
-fn is_written(path: &Path, start: Lsn) -> std::io::Result<bool> {
-    use std::io::Read;
-    let mut header = [0; 16];
-    match std::fs::File::open(path)?.read_exact(&mut header) {
-        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(false),
-        other => other?,
-    }
-    // XLogPageHeaderData: magic (2 bytes), flags (2), timeline (4), address of the page (8).
-    let (magic, address) = header.split_at(8);
-    let address = address.iter().rev().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
-    Ok(magic.iter().take(2).any(|byte| *byte != 0) && address == start.0)
 }

@@ -1,7 +1,6 @@
 //! Writes, renames and removes files so that a crash at any moment leaves either the old or the new state.
 //!
-//! Readers never see half a file, and a function returns only when the new state is durable. Tested by
-//! `tests::a_write_replaces_whole_files` and `tests::a_write_whose_act_was_dropped_never_lands_after_a_later_one`.
+//! Readers never see half a file, and a function returns only when the new state is durable.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,26 +22,34 @@ pub struct DurableError {
     pub source: io::Error,
 }
 
-fn at<'a>(step: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DurableError + use<'a> {
-    move |source| DurableError { step, path: path.to_owned(), source }
+impl DurableError {
+    /// Returns a function for `map_err` that adds the step and the path to an I/O error.
+    pub(crate) fn at(step: &'static str, path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self { step, path: path.to_owned(), source }
+    }
+}
+
+pub(crate) fn parent_directory(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new("."))
 }
 
 /// Replaces a file: writes and flushes a temporary file beside it, renames that, and flushes the directory.
 ///
-/// After a crash, the file has the old or the new content. The next call overwrites a leftover temporary file.
+/// After a crash, the file has the old or the new content. The next call overwrites a leftover temporary
+/// file.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), DurableError> {
     replace(path, content, mode, true)
 }
 
 fn replace(path: &Path, content: &[u8], mode: u32, durably: bool) -> Result<(), DurableError> {
-    let directory = path.parent().unwrap_or(Path::new("."));
+    let directory = parent_directory(path);
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".tmp");
     let temporary = directory.join(name);
     // Remove a leftover first, because it may have another mode or owner.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(at("remove the leftover", &temporary)(error));
+            return Err(DurableError::at("remove the leftover", &temporary)(error));
         }
         _ => {}
     }
@@ -51,13 +58,13 @@ fn replace(path: &Path, content: &[u8], mode: u32, durably: bool) -> Result<(), 
         .create_new(true)
         .mode(mode)
         .open(&temporary)
-        .map_err(at("create", &temporary))?;
-    file.write_all(content).map_err(at("write", &temporary))?;
+        .map_err(DurableError::at("create", &temporary))?;
+    file.write_all(content).map_err(DurableError::at("write", &temporary))?;
     if durably {
-        file.sync_all().map_err(at("fsync", &temporary))?;
+        file.sync_all().map_err(DurableError::at("fsync", &temporary))?;
     }
     drop(file);
-    fs::rename(&temporary, path).map_err(at("rename into place", path))?;
+    fs::rename(&temporary, path).map_err(DurableError::at("rename into place", path))?;
     if durably {
         sync_directory(directory)?;
     }
@@ -73,9 +80,9 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, 
     write(path, content, mode).map(|()| true)
 }
 
-/// As [`write_if_changed`], but flushes nothing. Readers still see only complete files, but after a crash of the
-/// machine the file may have the old content, the new one or none. Only for files that are rendered again before each
-/// use (decision 15).
+/// As [`write_if_changed`], but without flushing. Readers still see only complete files, but after a crash of
+/// the machine the file may be old, new or empty. Use this only for files that are rendered again before
+/// every start (decision 15).
 pub(crate) fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, DurableError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
@@ -85,27 +92,21 @@ pub(crate) fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> Resu
 
 /// Flushes a directory, which makes the names of its entries durable.
 pub fn sync_directory(path: &Path) -> Result<(), DurableError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(at("fsync the directory", path))
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(DurableError::at("fsync the directory", path))
 }
 
 /// Removes a file durably. True if there was one.
 pub fn remove(path: &Path) -> Result<bool, DurableError> {
-    match fs::remove_file(path) {
-        Ok(()) => {
-            sync_directory(path.parent().unwrap_or(Path::new(".")))?;
-            steps::report(StepKind::File, || format!("removed {}", path.display()));
-            Ok(true)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(at("remove", path)(error)),
-    }
+    finish_removal("remove", path, fs::remove_file(path))
 }
 
 /// Moves a file or directory durably within one file system.
 pub fn rename(from: &Path, to: &Path) -> Result<(), DurableError> {
-    fs::rename(from, to).map_err(at("rename", from))?;
+    fs::rename(from, to).map_err(DurableError::at("rename", from))?;
     for side in [from, to] {
-        sync_directory(side.parent().unwrap_or(Path::new(".")))?;
+        sync_directory(parent_directory(side))?;
     }
     steps::report(StepKind::File, || format!("moved {} to {}", from.display(), to.display()));
     Ok(())
@@ -113,33 +114,55 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), DurableError> {
 
 /// Removes a directory with its content durably. True if there was one.
 pub fn remove_tree(path: &Path) -> Result<bool, DurableError> {
-    match fs::remove_dir_all(path) {
-        Ok(()) => {
-            sync_directory(path.parent().unwrap_or(Path::new(".")))?;
-            steps::report(StepKind::File, || format!("removed {}", path.display()));
-            Ok(true)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(at("remove the directory", path)(error)),
-    }
+    finish_removal("remove the directory", path, fs::remove_dir_all(path))
 }
 
-/// Serves waiters in the order in which they came.
+fn finish_removal(step: &'static str, path: &Path, removed: io::Result<()>) -> Result<bool, DurableError> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        removed => removed.map_err(DurableError::at(step, path))?,
+    }
+    sync_directory(parent_directory(path))?;
+    steps::report(StepKind::File, || format!("removed {}", path.display()));
+    Ok(true)
+}
+
+/// Lists the names and paths of a directory's entries whose type is `wanted`. A missing directory counts as
+/// empty.
+pub(crate) fn list_entries(
+    path: &Path,
+    wanted: fn(&fs::FileType) -> bool,
+) -> Result<Vec<(String, PathBuf)>, DurableError> {
+    let mut found = Vec::new();
+    let listing = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
+        other => other.map_err(DurableError::at("list", path))?,
+    };
+    for entry in listing {
+        let entry = entry.map_err(DurableError::at("list", path))?;
+        if wanted(&entry.file_type().map_err(DurableError::at("look at", path))?) {
+            found.push((entry.file_name().to_string_lossy().into_owned(), entry.path()));
+        }
+    }
+    Ok(found)
+}
+
+/// Tokio's mutex is fair, so waiters get it in the order in which they asked.
 static ORDER: LazyLock<Arc<Mutex<()>>> = LazyLock::new(Arc::default);
 
-/// Runs work on small files of the data directory (settings, signal files, markers, histories) on a blocking thread.
-/// Pieces of work run one after the other, in the order of the calls.
+/// Runs work on small files of the data directory (settings, signal files, markers, histories) on a blocking
+/// thread. Calls run one after the other, in the order in which they were made.
 ///
-/// If an act is cancelled, its running write goes on, because a thread cannot be cancelled. Without this order, that
-/// write could undo what the next act has written (I2, I7, I13). Work that has not begun when its act is cancelled
-/// never runs. Do not use this for work that takes long.
+/// A thread cannot be canceled, so a write continues after the agent has canceled the action that started it.
+/// Without the ordering, that write could overwrite what the next action has written (I2, I7, I13). Work that
+/// has not started when its caller is canceled never runs. Do not use this for long work.
 pub async fn run_in_order<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
-    let turn = Arc::clone(&ORDER).lock_owned().await;
+    let guard = Arc::clone(&ORDER).lock_owned().await;
     tokio::task::spawn_blocking(move || {
         let done = work();
-        drop(turn);
+        drop(guard);
         done
     })
     .await
@@ -151,10 +174,7 @@ pub(crate) async fn run_file_work_in_order<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DurableError> + Send + 'static,
 ) -> Result<T, DurableError> {
-    match run_in_order(work).await {
-        Ok(result) => result,
-        Err(error) => Err(at("finish the work on", path)(error)),
-    }
+    run_in_order(work).await.map_err(DurableError::at("finish the work on", path))?
 }
 
 /// Runs file work on a blocking thread, because a flush can take long.
@@ -162,10 +182,10 @@ pub(crate) async fn run_off_thread<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DurableError> + Send + 'static,
 ) -> Result<T, DurableError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(at("finish the work on", path)(io::Error::other(error))),
-    }
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)
+        .map_err(DurableError::at("finish the work on", path))?
 }
 
 #[cfg(test)]
@@ -174,7 +194,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[tokio::test]
-    async fn a_write_whose_act_was_dropped_never_lands_after_a_later_one() {
+    async fn a_canceled_write_never_lands_after_a_later_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("f");
         let (begun, begins) = std::sync::mpsc::channel();
@@ -188,7 +208,7 @@ mod tests {
             }
         }));
         tokio::task::spawn_blocking(move || begins.recv().unwrap()).await.unwrap();
-        // Cancel the first task during its write, and a second one while it waits for its turn.
+        // Cancel the first task during its write, and the second one while it waits for the lock.
         first.abort();
         let waiting = path.clone();
         let second = tokio::spawn(async move {

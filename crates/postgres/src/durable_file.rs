@@ -1,7 +1,7 @@
-//! Stores a typed value in one durable file: the promise, the last record or a marker.
+//! Stores a typed value as JSON in a durable file, such as the member's promise or the marker of a rewind.
 //!
-//! [`DurableFile::store`] returns only when the value would survive a power failure. A damaged file is an error and
-//! never counts as a missing one (I3).
+//! [`DurableFile::store`] returns only when the value would survive a power failure. A damaged file is an
+//! error and never counts as a missing one (I3).
 
 use std::io;
 use std::marker::PhantomData;
@@ -12,7 +12,6 @@ use serde::de::DeserializeOwned;
 
 use crate::durable::{self, DurableError};
 
-/// Why a durable value could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum DurableFileError {
     #[error("cannot read {}", path.display())]
@@ -21,7 +20,7 @@ pub enum DurableFileError {
         #[source]
         source: io::Error,
     },
-    /// The file does not hold such a value. A human has to look at it.
+    /// The file cannot be parsed. An administrator has to inspect it.
     #[error("{} has invalid content", path.display())]
     Damaged {
         path: PathBuf,
@@ -50,7 +49,6 @@ pub struct DurableFile<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> DurableFile<T> {
-    /// The value at this path. Neither reads nor writes the file.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), value: PhantomData }
     }

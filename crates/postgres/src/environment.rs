@@ -1,9 +1,9 @@
-//! The environment variables of PostgreSQL and of its programs.
+//! Builds the environment variables of PostgreSQL and of its programs.
 //!
-//! A server gets the variables of the container, as in a plain container of the same image, so that `COPY … FROM
-//! PROGRAM`, libraries and extensions find what the image and the pod template set. It does not get the agent's own
-//! variables, nor those that would redirect a replication connection or translate messages that the agent reads. Tested
-//! by `tests/servers/stock.rs`.
+//! A server inherits the container's variables, so that `COPY … FROM PROGRAM`, libraries and extensions see
+//! what the image and the pod template set. Three kinds of variables are removed: the agent's own, those that
+//! would redirect a replication connection, and those that would translate messages that the agent parses.
+//! Tested by `tests/servers/stock.rs`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -11,8 +11,8 @@ use std::path::Path;
 /// `PATH` if the container does not set it.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The environment for a server, or for a program that has to behave as the server would. `container` has the variables
-/// of the container, and `program` is the path of the program.
+/// The environment for a server, or for a program that has to behave as the server would. `container` holds
+/// the container's variables.
 pub fn server_environment(
     container: impl IntoIterator<Item = (OsString, OsString)>,
     program: &Path,
@@ -27,13 +27,13 @@ pub fn server_environment(
         }
     }
     environment.push(("PATH".into(), with_directory(path, program.parent())));
-    // The language of messages until the server has read its settings.
+    // Keeps messages in English until the server has read `lc_messages` from its settings.
     environment.push(("LC_MESSAGES".into(), "C".into()));
     environment
 }
 
-/// The environment for a program whose output the agent reads: English, UTC, and no home directory, where libpq would
-/// look for keys and passwords.
+/// The environment for a program whose output the agent reads: English, UTC, and no home directory, where
+/// libpq would look for keys and passwords.
 pub(crate) fn tool_environment(
     container: impl IntoIterator<Item = (OsString, OsString)>,
     program: &Path,
@@ -45,19 +45,19 @@ pub(crate) fn tool_environment(
     environment
 }
 
-/// Whether PostgreSQL must not get this variable.
 fn is_left_out(name: &OsStr) -> bool {
     let Some(name) = name.to_str() else { return false };
     // The agent's own variables.
     name.starts_with("MATRIARCH_")
-        // These would translate or colour messages that the agent reads. PostgreSQL does not pass `LC_ALL` on either.
+        // These would translate or color messages that the agent parses. PostgreSQL itself also removes
+        // `LC_ALL` from its environment.
         || ["LC_ALL", "LC_MESSAGES", "PG_COLOR"].contains(&name)
         || redirects_libpq(name)
 }
 
-/// Whether libpq or the server would read this variable, such as `PGOPTIONS`, `PGSSLMODE` or `PGDATA`: it would then
-/// apply to the stream from the leader, too. `PGPASSFILE` and `PGSERVICEFILE` are harmless: they only name files with
-/// entries for certain connections, such as those of `postgres_fdw`.
+/// Whether libpq or the server reads this variable, such as `PGOPTIONS`, `PGSSLMODE` or `PGDATA`. It would
+/// then also apply to the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are allowed,
+/// because their files affect only matching connections, such as those of `postgres_fdw`.
 fn redirects_libpq(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("PG") else { return false };
     let is_one_word = !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_uppercase());
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_the_agents_and_nothing_that_redirects_a_connection_goes_through() {
+    fn variables_of_the_agent_and_of_libpq_are_removed() {
         let left_out = [
             "MATRIARCH_BOOT",
             "PGCONNECT_TIMEOUT",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_reads_is_in_english_whatever_the_user_sets() {
+    fn tools_print_english_whatever_the_user_sets() {
         let environment = tool_environment(
             container(&[("TZ", "Asia/Tokyo"), ("HOME", "/root"), ("LC_ALL", "ja_JP")]),
             Path::new(PROGRAM),

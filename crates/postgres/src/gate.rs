@@ -1,8 +1,9 @@
-//! Opens and closes the gate, which keeps clients out of a server before it may serve (§4 steps 6 and 8, I13).
+//! Opens and closes the gate: the `pg_hba.conf` that keeps clients out until a new primary may serve them
+//! (§4 steps 6 and 8, I13).
 //!
-//! To close it, the agent writes `pg_hba.conf`, reloads, and ends every client session until none is left, including
-//! those that still authenticate. A session that stayed open on a standby could write right after the promotion (P21).
-//! Tested by `tests/servers/gate.rs`.
+//! To close it, the agent writes `pg_hba.conf`, reloads, and terminates all client sessions, including those
+//! that are still authenticating. A session that stayed open on a standby could write right after the
+//! promotion (P21). Tested by `tests/servers/gate.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,6 @@ use crate::server::{postmaster_pid, signal};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{GateState, Settings, SettingsError};
 
-/// Why the gate could not be opened or closed.
 #[derive(Debug, thiserror::Error)]
 pub enum GateError {
     #[error("the settings ask for another position of the gate")]
@@ -30,9 +30,10 @@ pub enum GateError {
     Sql(#[from] SqlError),
     #[error("cannot list the server's processes")]
     Processes(#[source] std::io::Error),
-    /// Client sessions are left, or processes that have a socket and that PostgreSQL does not list.
-    #[error("processes {left:?} may still serve clients after {bound:?}")]
-    Left { left: BTreeSet<i32>, bound: Duration },
+    /// The timeout passed, and there are still client sessions or processes that may be authenticating a
+    /// client.
+    #[error("processes {left:?} may still serve clients after {timeout:?}")]
+    Left { left: BTreeSet<i32>, timeout: Duration },
 }
 
 /// Closes the gate and ends every client session. `settings.hba.gate` must be `Closed`.
@@ -40,21 +41,22 @@ pub async fn close(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), GateError> {
-    let deadline = shut(layout, session, settings, bound).await?;
+    let deadline = write_closed_gate(layout, session, settings, timeout).await?;
     end_clients(layout, session, deadline).await
 }
 
-/// Applies other changes of `settings.hba` while the gate stays closed. Does not end sessions that still authenticate,
-/// since they can only be replication. `settings.hba.gate` must be `Closed`.
+/// Applies other changes of `settings.hba` while the gate stays closed. Connections that are still
+/// authenticating are left alone, because a closed gate admits them only for replication. `settings.hba.gate`
+/// must be `Closed`.
 pub async fn keep_closed(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), GateError> {
-    let deadline = shut(layout, session, settings, bound).await?;
+    let deadline = write_closed_gate(layout, session, settings, timeout).await?;
     if end_sessions(session).await?.clients.is_empty() {
         return Ok(());
     }
@@ -62,17 +64,17 @@ pub async fn keep_closed(
     end_clients(layout, session, deadline).await
 }
 
-/// Writes the closed `pg_hba.conf` and reloads it. Returns the deadline for the rest.
-async fn shut(
+/// Writes the closed `pg_hba.conf` and reloads. Returns the deadline for the remaining steps.
+async fn write_closed_gate(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<Deadline, GateError> {
     if settings.hba.gate != GateState::Closed {
         return Err(GateError::WrongState);
     }
-    let deadline = Deadline::after(bound);
+    let deadline = Deadline::after(timeout);
     settings.write_hba(layout).await?;
     reload(layout, session, deadline.remaining()).await?;
     Ok(deadline)
@@ -80,43 +82,43 @@ async fn shut(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// Ends no session: [`close`] has left no client, and the old file refuses new ones until the reload. Waiting for a
-/// moment without connections could take for ever, because clients reconnect all the time.
+/// No session has to be terminated: [`close`] left no client, and the old file rejects new ones until the
+/// reload. Waiting for a moment without connections could take forever, because clients keep reconnecting.
 pub async fn open(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), GateError> {
     if settings.hba.gate != GateState::Open {
         return Err(GateError::WrongState);
     }
     settings.write_hba(layout).await?;
-    reload(layout, session, bound).await?;
+    reload(layout, session, timeout).await?;
     Ok(())
 }
 
-/// Updates the list of members that may stream, without a change of the gate, and reloads if it has changed.
+/// Updates the list of members that may stream, and reloads if it has changed. The gate stays as it is.
 pub async fn admit_members(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), GateError> {
     if settings.write_hba(layout).await? {
-        reload(layout, session, bound).await?;
+        reload(layout, session, timeout).await?;
     }
     Ok(())
 }
 
 const WHAT: &str = "end client sessions";
 
-/// Lists the sessions that are logged in, and ends those of clients, except the agent's own. Physical walsenders stay.
-/// Logical ones, which are connected to a database, count as clients because they can run any statement. Skips the
-/// state `starting`, in which version 18 and later list sessions that are still authenticating.
+/// Lists the sessions that are logged in, and terminates those of clients. The agent's own sessions and
+/// physical walsenders stay. Logical walsenders count as clients, because they can run any statement.
+/// PostgreSQL 18 and later list sessions that are still authenticating as `starting`; these are skipped.
 ///
-/// This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much longer to
-/// plan.
+/// This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much
+/// longer to plan.
 const SESSIONS: &str = "\
 SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsender' AND datid IS NOT NULL)
                   AND pid <> pg_backend_pid()
@@ -125,30 +127,35 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
                  THEN pg_terminate_backend(pid) END
   FROM pg_stat_get_activity(NULL) WHERE state IS DISTINCT FROM 'starting'";
 
-/// Ends all client sessions after the reload. A backend uses the `pg_hba.conf` from the time of its fork, so only
-/// processes in the first listing can authenticate with the old file. Later ones are ignored: the new file refuses
-/// them, and they may never stop coming.
+/// Terminates all client sessions after the reload. A backend uses the `pg_hba.conf` that was in effect when
+/// it was forked, so only processes in the first listing can still authenticate with the old file. Later
+/// processes are ignored, because the new file rejects their clients, and new ones may keep arriving.
 ///
-/// A process is still authenticating if it has a socket and PostgreSQL does not list it as logged in. An unlisted
-/// process without a socket is a background worker without a database. Process titles are less reliable, because users
-/// can switch their updates off.
+/// A process counts as authenticating if it has a socket and PostgreSQL does not list it as logged in. An
+/// unlisted process without a socket is a background worker without a database. Process titles are not used,
+/// because users can turn `update_process_title` off.
 async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
-    let mut early: Option<BTreeSet<i32>> = None;
+    let mut forked_before_reload: Option<BTreeSet<i32>> = None;
     loop {
-        // List the processes before the sessions, so that nobody can log in between the two and be missed.
-        let there = processes(layout)?;
+        // List the processes before the sessions, so that a client that logs in between the two listings is
+        // not missed.
+        let running = processes(layout)?;
         let Sessions { admitted, clients } = end_sessions(session).await?;
-        let early = early.get_or_insert_with(|| there.clone());
-        early
-            .retain(|pid| there.contains(pid) && !admitted.contains(pid) && procfs::may_serve_a_client(*pid));
-        for pid in early.iter() {
+        let forked_before_reload = forked_before_reload.get_or_insert_with(|| running.clone());
+        forked_before_reload.retain(|pid| {
+            running.contains(pid) && !admitted.contains(pid) && procfs::may_serve_a_client(*pid)
+        });
+        for pid in forked_before_reload.iter() {
             signal(*pid, Signal::TERM).map_err(GateError::Processes)?;
         }
-        if clients.is_empty() && early.is_empty() {
+        if clients.is_empty() && forked_before_reload.is_empty() {
             return Ok(());
         }
         if deadline.passed() {
-            return Err(GateError::Left { left: &clients | early, bound: deadline.bound() });
+            return Err(GateError::Left {
+                left: &clients | forked_before_reload,
+                timeout: deadline.timeout(),
+            });
         }
         deadline.sleep(Duration::from_millis(2)).await;
     }
@@ -158,7 +165,7 @@ async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> 
 #[derive(Default)]
 struct Sessions {
     admitted: BTreeSet<i32>,
-    /// Client sessions, which were asked to end.
+    /// The client sessions among them, which were told to terminate.
     clients: BTreeSet<i32>,
 }
 

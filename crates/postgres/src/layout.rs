@@ -1,11 +1,11 @@
-//! The paths and modes of a member's files. None of them depends on a user's input.
+//! Defines the paths and modes of a member's files. None of them depends on user input.
 
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::durable::DurableError;
+use crate::durable::{self, DurableError};
 
 /// The default directory of PostgreSQL's Unix socket.
 pub const RUN_DIRECTORY: &str = "/var/run/postgresql";
@@ -20,7 +20,6 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The paths in a member's pod, with this volume.
     pub fn new(volume: impl Into<PathBuf>) -> Self {
         Self { volume: volume.into(), run: RUN_DIRECTORY.into(), port: PORT }
     }
@@ -37,7 +36,8 @@ impl Layout {
         &self.volume
     }
 
-    /// The data directory (PGDATA). It is a subdirectory, because the kubelet changes the mode of the mount point.
+    /// The data directory (PGDATA). It is a subdirectory, because the kubelet changes the mode of the mount
+    /// point.
     pub fn data(&self) -> PathBuf {
         self.volume.join("pgdata")
     }
@@ -52,8 +52,8 @@ impl Layout {
         self.volume.join("pgdata.old")
     }
 
-    /// What is kept of a data directory with diverged WAL that a clone has replaced, until a user deletes it (§4 step
-    /// 10).
+    /// The remains of a data directory with diverged WAL that a clone has replaced. They are kept until a
+    /// user deletes them (§4 step 10).
     pub fn diverged_data(&self) -> PathBuf {
         self.volume.join("pgdata.diverged")
     }
@@ -72,12 +72,12 @@ impl Layout {
         self.volume.join("matriarch")
     }
 
-    /// The promise (§2).
+    /// The file in which the member durably records its seals (§2).
     pub fn promise(&self) -> PathBuf {
         self.state_directory().join("promise.json")
     }
 
-    /// The marker of a rewind that has not ended. As long as it exists, the data directory must not be started (P22).
+    /// Exists while a rewind is unfinished. The data directory must not be started then (P22).
     pub fn rewind_marker(&self) -> PathBuf {
         self.state_directory().join("rewinding.json")
     }
@@ -86,7 +86,6 @@ impl Layout {
         self.data().join("standby.signal")
     }
 
-    /// The directory of the Unix socket.
     pub fn socket_directory(&self) -> &Path {
         &self.run
     }
@@ -105,7 +104,8 @@ impl Layout {
         self.data().join("PG_VERSION").exists()
     }
 
-    /// Creates missing directories and restores mode 0700: `fsGroup` adds rights, and PostgreSQL then refuses to start.
+    /// Creates missing directories and restores mode 0700, because `fsGroup` adds permissions with which
+    /// PostgreSQL refuses to start.
     pub fn prepare(&self) -> Result<(), DurableError> {
         private_directory(&self.state_directory())?;
         if self.data().exists() {
@@ -117,9 +117,9 @@ impl Layout {
 
 /// Creates a directory with mode 0700, or corrects its mode.
 pub(crate) fn private_directory(path: &Path) -> Result<(), DurableError> {
-    let failed = |step| move |source| DurableError { step, path: path.to_owned(), source };
+    let failed = |step| DurableError::at(step, path);
     match fs::DirBuilder::new().mode(0o700).create(path) {
-        Ok(()) => crate::durable::sync_directory(path.parent().unwrap_or(Path::new(".")))?,
+        Ok(()) => durable::sync_directory(durable::parent_directory(path))?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(failed("create the directory")(error)),
     }

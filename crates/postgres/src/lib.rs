@@ -1,20 +1,21 @@
-//! Adapter over one PostgreSQL (majors 15 to 19).
+//! Manages one local PostgreSQL server (major versions 15 to 19).
 //!
-//! It knows the files, processes and SQL of a server, and the facts P1–P30 of the protocol. It does not know who leads,
-//! and nothing of Kubernetes. Every wait ends at a timeout or when the work stalls ([`stall`]). Every file that a
-//! promise rests on is flushed together with its directory. What could not be observed is a value of its own, never a
-//! default.
+//! This crate knows the files, processes and SQL of a server, and the PostgreSQL behavior that the protocol
+//! relies on (P1–P30 in `docs/protocol-facts.md`). It knows nothing about elections or Kubernetes. Every wait
+//! ends at a timeout or when the work stalls ([`stall`]). Every file that the protocol needs after a crash is
+//! flushed together with its directory. A state that could not be observed is reported as unknown, never as a
+//! default value.
 //!
 //! | modules | content |
 //! |---|---|
 //! | [`layout`], [`binaries`], [`volume`] | where files and programs are, and how much space is left |
-//! | [`settings`], [`parameters`], [`reload`] | configuration files, and how a server takes them over |
-//! | [`server`], [`session`], [`replication_connection`] | start, stop, observe and talk to a server |
+//! | [`settings`], [`parameters`], [`reload`] | configuration files, and how a server applies them |
+//! | [`server`], [`session`], [`replication_connection`] | start, observe and query a server |
 //! | [`command`] | PostgreSQL's own programs |
 //! | [`timeline_history`], [`wal`], [`wal_files`], [`diverged_wal`] | timelines and the write-ahead log |
-//! | [`seal`], [`standby_mode`], [`promote`], [`gate`], [`replication`] | the steps that the protocol asks for |
+//! | [`seal`], [`standby_mode`], [`promote`], [`gate`], [`replication`] | the steps of a failover |
 //! | [`roles`], [`passwords`], [`databases`], [`script`] | what is created in the database |
-//! | [`checks`] | the user's SQL that must hold in a restored database |
+//! | [`checks`], [`amcheck`] | verification of a restored database |
 
 pub mod amcheck;
 pub mod archiver;

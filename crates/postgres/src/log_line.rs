@@ -1,6 +1,6 @@
-//! Parses the lines of PostgreSQL's log, so that the agent can add them to its own.
+//! Parses the lines of PostgreSQL's log, so that the agent can forward them to its own log.
 //!
-//! Statements cannot forge a line: the prefix has only fields that no user can choose, and PostgreSQL indents
+//! A statement cannot forge a line, because users control no field of the prefix, and PostgreSQL indents
 //! continuation lines with a tab. Tested by `tests/servers/settings.rs`, too.
 
 /// `log_line_prefix`: time, process id, line of the session, backend type and SQLSTATE, each followed by `|`.
@@ -13,7 +13,6 @@ pub enum LogLine<'a> {
     Message {
         /// Unix time in seconds with milliseconds, as printed.
         time: &'a str,
-        /// The process that logged it.
         pid: u32,
         /// Such as `client backend` or `walreceiver`.
         backend: &'a str,
@@ -25,11 +24,12 @@ pub enum LogLine<'a> {
     },
     /// Another line of the previous message.
     Continuation(&'a str),
-    /// A line that is not in this format: from a shell, a library, or the postmaster before it has read its settings.
+    /// A line that is not in this format: from a shell, a library, or the postmaster before it has read its
+    /// settings.
     Other(&'a str),
 }
 
-/// Reads one line without its line break.
+/// Parses one line, which must not include the line break.
 pub fn parse(line: &str) -> LogLine<'_> {
     if let Some(rest) = line.strip_prefix('\t') {
         return LogLine::Continuation(rest);
@@ -37,7 +37,7 @@ pub fn parse(line: &str) -> LogLine<'_> {
     message(line).unwrap_or(LogLine::Other(line))
 }
 
-/// The message of a line in any format, without the prefix.
+/// Returns the text after the severity, for any `log_line_prefix`.
 pub fn without_prefix(line: &str) -> &str {
     ["LOG:  ", "FATAL:  ", "ERROR:  ", "PANIC:  ", "HINT:  ", "DETAIL:  "]
         .iter()

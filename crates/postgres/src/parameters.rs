@@ -8,7 +8,7 @@ use crate::binaries::Binaries;
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::log_line::without_prefix;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
@@ -19,7 +19,7 @@ pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlE
     session.rows(WHAT, query, &[]).await?.iter().map(|row| column(WHAT, row, 0)).collect()
 }
 
-/// The present values of these parameters, without those that the server does not know.
+/// The current values of these parameters. Names that the server does not know are left out.
 pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String, String>, SqlError> {
     const WHAT: &str = "read parameters";
     let query = "SELECT name, current_setting(name) FROM pg_settings WHERE name = ANY ($1::text[])";
@@ -30,7 +30,8 @@ pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String
     Ok(values)
 }
 
-/// A role, database or subscription with a lower `synchronous_commit` than the cluster promises (P15).
+/// A role, database or subscription whose `synchronous_commit` is too low for commits to survive a failover
+/// (P15).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoweredDurability {
     /// `None` if the setting applies to every role.
@@ -58,8 +59,8 @@ impl std::fmt::Display for LoweredDurability {
     }
 }
 
-/// Finds roles, databases and subscriptions with a lower `synchronous_commit` than the cluster promises (P15). The list
-/// is incomplete, because sessions and functions can lower it for themselves at any time.
+/// Finds roles, databases and subscriptions that lower `synchronous_commit` (P15). Sessions and functions can
+/// also lower it at any time, which this does not detect.
 pub async fn lowered_synchronous_commit(session: &Session) -> Result<Vec<LoweredDurability>, SqlError> {
     const WHAT: &str = "find lowered durability";
     const QUERY: &str = "\
@@ -86,7 +87,6 @@ SELECT NULL::text, d.datname::text, s.subname::text, s.subsynccommit
     Ok(lowered)
 }
 
-/// Why parameters could not be checked.
 #[derive(Debug, thiserror::Error)]
 pub enum ValidateError {
     #[error("cannot render the parameters to be checked")]
@@ -102,14 +102,14 @@ pub enum ValidateError {
 pub enum ValidationExtent {
     /// It only reads the file. A missing library is found at the next start.
     File,
-    /// It also loads the libraries. No server may run on the data directory, and there must be no lock file of an
-    /// earlier one.
+    /// It also loads the libraries. No server may be running on the data directory, and no stale
+    /// `postmaster.pid` may be left.
     Libraries,
 }
 
 impl ValidationExtent {
     /// The parameter for `postgres -C`. PostgreSQL has to load the libraries to compute `shared_memory_size`.
-    fn question(self) -> &'static str {
+    fn parameter_to_print(self) -> &'static str {
         match self {
             Self::File => "max_connections",
             Self::Libraries => "shared_memory_size",
@@ -117,26 +117,26 @@ impl ValidationExtent {
     }
 }
 
-/// Checks whether PostgreSQL would start with these parameters, without an effect on the running server. Returns
+/// Checks whether PostgreSQL would start with these parameters, without affecting a running server. Returns
 /// PostgreSQL's errors, or an empty list if it would start.
 pub async fn validate(
     binaries: &Binaries,
     layout: &Layout,
     candidate: &UserParameters,
     extent: ValidationExtent,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<Vec<String>, ValidateError> {
     let text = candidate.render(binaries.major())?;
     let path = layout.state_directory().join("candidate.conf");
     let file = path.clone();
     durable::run_off_thread(&path, move || durable::write(&file, text.as_bytes(), 0o600)).await?;
     let mut problems = Vec::new();
-    let finished = Program::new(binaries.program("postgres"))
+    let finished = PgProgram::new(binaries.program("postgres"))
         .option("-D", layout.data())
-        .option("-C", extent.question())
+        .option("-C", extent.parameter_to_print())
         .arg(format!("--config-file={}", path.display()))
         .like_server()
-        .run_any(bound, |line| {
+        .run_any(timeout, |line| {
             let line = line.rsplit_once('|').map_or(line, |(_, text)| text);
             // The last line only says that there were errors.
             if !without_prefix(line).starts_with("configuration file") {

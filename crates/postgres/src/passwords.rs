@@ -1,9 +1,11 @@
 //! Applies passwords from Secrets, and keeps those that a user has changed by SQL.
 //!
-//! A Secret's password is applied only if it differs from the one that was applied last. If only the role's password
-//! differs, a user changed it by SQL, and it stays. To tell the two apart after a failover, the database stores a
-//! verifier of the password that was applied last, as the password of a marker role that cannot log in: only superusers
-//! can read it there, and one transaction writes both. A clear password must never be part of a statement. Tested by
+//! A Secret's password is applied only if it differs from the one that was applied last. If only the role's
+//! password differs, a user has changed it by SQL, and it is kept.
+//!
+//! To tell the two cases apart after a failover, the database stores a verifier of the last applied password,
+//! as the password of a marker role that cannot log in. Only superusers can read it there, and one
+//! transaction updates both roles. No statement may contain a cleartext password. Tested by
 //! `tests/servers/passwords.rs`.
 
 use std::fmt;
@@ -16,11 +18,11 @@ use crate::scram::Verifier;
 use crate::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
 
-/// The marker roles of the superuser's and of the application's Secret.
+/// The marker roles for the superuser's Secret and for the application's Secret.
 pub(crate) const MARKER_ROLES: [&str; 2] = ["matriarch_superuser_secret", "matriarch_app_secret"];
 
-/// The number of random bytes in a salt, which follow the system identifier.
-const RANDOM: usize = 8;
+/// A marker's salt is the system identifier followed by this many random bytes.
+const RANDOM_SALT_BYTES: usize = 8;
 
 /// An account whose password comes from a Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,13 +76,13 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The password of an account in the database, and the one that was applied last.
+/// An account's current password, and the last one that was applied from its Secret.
 pub struct StoredPassword {
     role_exists: bool,
     password: Option<String>,
     expired: bool,
     marker_exists: bool,
-    /// The verifier of the password that was applied last in this very database.
+    /// The verifier of the last password that was applied in this cluster.
     applied: Option<Verifier>,
     system_identifier: i64,
 }
@@ -103,7 +105,7 @@ impl StoredPassword {
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;
-        // pg_dumpall copies roles, so the marker may come from another database. The salt says from which one.
+        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt shows which one.
         let of_this = |kept: &Verifier| kept.salt().starts_with(&system_identifier.to_be_bytes());
         Ok(Self {
             role_exists: column(WHAT, &row, 1)?,
@@ -115,17 +117,15 @@ impl StoredPassword {
         })
     }
 
-    /// Whether a password was ever applied.
     pub fn was_applied(&self) -> bool {
         self.applied.is_some()
     }
 
-    /// Whether this password differs from the one that was applied last.
     pub fn differs_from_applied(&self, password: &str) -> bool {
         self.applied.as_ref().is_none_or(|applied| applied.accepts(password) != Some(true))
     }
 
-    /// Why a login with this password would fail, if it is known that it would.
+    /// Why a login with this password would fail. `None` if it would succeed or if that is unknown.
     pub async fn difference(&self, password: &str) -> Option<Difference> {
         match &self.password {
             _ if !self.role_exists => Some(Difference::NoRole),
@@ -136,36 +136,38 @@ impl StoredPassword {
         }
     }
 
-    /// Whether the role's password is this one; `None` if that is unknown. Computed on a blocking thread, because the
-    /// caller's heartbeat must go on.
+    /// Whether this is the role's password; `None` if that is unknown. Hashes on a blocking thread, so that
+    /// the agent's heartbeats are not delayed.
     async fn accepts(&self, password: &str) -> Option<bool> {
         let Some(stored) = self.password.as_deref().and_then(Verifier::parse) else { return Some(false) };
         let password = password.to_owned();
         tokio::task::spawn_blocking(move || stored.accepts(&password)).await.ok().flatten()
     }
 
-    /// Without a marker, an existing password may have been set by SQL, so it stays.
-    async fn is_to_be_set(&self, password: &str) -> bool {
+    /// Whether the role's password has to be replaced. Without a marker, an existing password may have been
+    /// set by SQL, so it is kept.
+    async fn must_be_replaced(&self, password: &str) -> bool {
         let may_be_changed_by_sql = self.applied.is_none() && self.password.is_some();
         self.role_exists && !may_be_changed_by_sql && self.accepts(password).await != Some(true)
     }
 }
 
-/// Sets the account's password if the Secret has changed since it was applied last. True if anything was written.
+/// Sets the account's password if the Secret has changed since it was applied last. True if anything was
+/// written.
 pub async fn apply(session: &Session, account: Account<'_>, password: &str) -> Result<bool, RolesError> {
     let stored = StoredPassword::read(session, account).await?;
     if !stored.differs_from_applied(password) {
         return Ok(false);
     }
     let mut salt = stored.system_identifier.to_be_bytes().to_vec();
-    let mut random = [0; RANDOM];
+    let mut random = [0; RANDOM_SALT_BYTES];
     SystemRandom::new().fill(&mut random).map_err(|_| RolesError::Random)?;
     salt.extend(random);
     let marker = quote_identifier(account.marker())?;
     let kept = quote_literal(Verifier::salted(password, &salt).as_str())?;
     let verb = if stored.marker_exists { "ALTER" } else { "CREATE" };
     let mut statements = vec![format!("{verb} ROLE {marker} NOLOGIN PASSWORD {kept}")];
-    if stored.is_to_be_set(password).await {
+    if stored.must_be_replaced(password).await {
         let (role, verifier) = (quote_identifier(account.role())?, Verifier::new(password));
         statements.push(format!("ALTER ROLE {role} PASSWORD {}", quote_literal(verifier.as_str())?));
     }

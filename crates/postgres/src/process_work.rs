@@ -1,8 +1,8 @@
-//! Measures by the kernel's counters whether processes make progress.
+//! Measures whether processes make progress, using the kernel's counters.
 //!
-//! A server that recovers or writes its last checkpoint answers no queries. Its processor time grows even while it
-//! waits for one flush after the other, but not while it waits for something that never comes. The number of bytes is
-//! only for people, because a flush does not change it. Tested by `tests/servers/slow.rs`, too.
+//! A server answers no queries during recovery or its shutdown checkpoint. Its CPU time grows even if it
+//! mostly waits for flushes, but stops growing if it hangs. The byte count is only for display, because a
+//! flush does not change it. Tested by `tests/servers/slow.rs`, too.
 
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use crate::procfs;
 /// Counters that grow while the processes work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProcessWork {
-    /// Processor time in nanoseconds. Counts only the first thread of each process, since PostgreSQL's have no others.
+    /// CPU time in nanoseconds. Counts only the main thread of each process, since PostgreSQL is
+    /// single-threaded.
     pub run_time: u64,
     /// Bytes read and written; 0 if the kernel does not count them.
     pub bytes: u64,
@@ -35,7 +36,7 @@ impl ProcessWork {
 
     /// The work of the startup process and the checkpointer, or of the postmaster if neither exists yet.
     ///
-    /// Leaves out clients: they may compute for ever, and each refused connection is a new process.
+    /// Clients are left out, because they may compute forever, and each rejected connection is a new process.
     pub fn of_server(postmaster: i32) -> Option<Self> {
         let children = procfs::children(postmaster, "").ok()?;
         let workers: Vec<i32> =
@@ -86,22 +87,22 @@ mod tests {
     }
 
     #[test]
-    fn who_works_shows_it_and_who_stands_still_does_not() {
+    fn counters_grow_only_while_a_process_runs() {
         let copy = ["if=/dev/zero", "of=/dev/null"];
         let mut child = std::process::Command::new("dd").args(copy).spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
-        let look = || ProcessWork::of_program(pid).unwrap();
-        let first = look();
-        let moves = |now: ProcessWork| now.run_time > first.run_time && now.bytes > first.bytes;
-        while !moves(look()) {}
+        let measure = || ProcessWork::of_program(pid).unwrap();
+        let first = measure();
+        let has_grown = |now: ProcessWork| now.run_time > first.run_time && now.bytes > first.bytes;
+        while !has_grown(measure()) {}
         let process = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(process, rustix::process::Signal::STOP).unwrap();
-        let stands_still = || {
-            let work = look();
-            (0..100).all(|_| look() == work)
+        let is_constant = || {
+            let work = measure();
+            (0..100).all(|_| measure() == work)
         };
-        // The signal takes a moment.
-        while !stands_still() {}
+        // The signal is delivered asynchronously.
+        while !is_constant() {}
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(ProcessWork::of_process(pid), None, "gone");

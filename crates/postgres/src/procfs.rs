@@ -1,7 +1,7 @@
 //! Lists the postmaster's children in `/proc`.
 //!
-//! `pg_stat_activity` lacks processes that have just been forked, such as a new walreceiver or a client that still
-//! authenticates.
+//! `pg_stat_activity` does not show processes that have just been forked, such as a new walreceiver or a
+//! client that is still authenticating.
 
 use std::io;
 
@@ -10,15 +10,15 @@ use rustix::io::Errno;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Child {
     pub(crate) pid: i32,
-    /// The process title without `postgres: ` and the cluster's name. `None` while the process still has the
-    /// postmaster's command line, because it was just forked or, up to version 16, is a client that has not sent its
-    /// name yet.
+    /// The process title without `postgres: ` and the cluster name. `None` while the process still has the
+    /// postmaster's command line: right after the fork or, up to PostgreSQL 16, until its client has sent the
+    /// startup packet.
     pub(crate) title: Option<String>,
 }
 
 impl Child {
-    /// Whether the title is that of a walreceiver. A client's title begins with its role, which may have that name,
-    /// too. So the caller has to ignore processes that PostgreSQL lists as something else.
+    /// Whether the title is that of a walreceiver. A client's title starts with its role, which could also be
+    /// named `walreceiver`, so the caller must ignore processes that PostgreSQL lists as something else.
     pub(crate) fn looks_like_walreceiver(&self) -> bool {
         self.title.as_deref().is_some_and(|t| t == "walreceiver" || t.starts_with("walreceiver "))
     }
@@ -37,8 +37,9 @@ impl Child {
     }
 }
 
-/// Lists the children of `parent`. Zombies are included, without a title: the postmaster starts a replacement only
-/// after it has reaped them. Processes that end meanwhile are left out, and so are those that the kernel hides.
+/// Lists the children of `parent`. Zombies are included, without a title, because the postmaster starts a
+/// replacement only after it has reaped them. Processes that exit during the listing, or that the kernel
+/// hides, are left out.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -55,7 +56,8 @@ pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>
     Ok(found)
 }
 
-/// `None` if the process has ended or is hidden. Any other error, such as too many open files, proves nothing about it.
+/// Returns `None` if the process has exited or is hidden. Other errors, such as too many open files, are
+/// passed on, because the process may still exist.
 fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     let gone = |error: &io::Error| {
         matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
@@ -73,7 +75,7 @@ pub(crate) fn descendants(root: i32) -> io::Result<Vec<i32>> {
     let mut next = vec![root];
     while let Some(parent) = next.pop() {
         for child in children(parent, "")? {
-            // A process has one parent only, but this check ends the loop in any case.
+            // Reused process ids could form a cycle, so skip ids that were already seen.
             if child.pid != root && !found.contains(&child.pid) {
                 found.push(child.pid);
                 next.push(child.pid);
@@ -83,8 +85,9 @@ pub(crate) fn descendants(root: i32) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// Whether a process may serve a client: from the beginning, the postmaster gives such a process a socket. True also if
-/// that is unknown. The standard streams do not count, because the process has them from the postmaster.
+/// Whether a process may be serving a client. Such a process has its client's socket from the fork on. Also
+/// returns true if that cannot be determined. The standard streams do not count, because every child inherits
+/// them from the postmaster.
 pub(crate) fn may_serve_a_client(pid: i32) -> bool {
     let still_there = |error: io::Error| error.kind() != io::ErrorKind::NotFound;
     let holds_a_socket = |file: io::Result<std::fs::DirEntry>| {
@@ -98,8 +101,8 @@ pub(crate) fn may_serve_a_client(pid: i32) -> bool {
     }
 }
 
-/// The parent in `/proc/PID/stat`: the fourth field. The second may contain spaces, so this counts from its closing
-/// parenthesis.
+/// Parses the parent's id, the fourth field of `/proc/PID/stat`. The second field may contain spaces, so this
+/// counts from its closing parenthesis.
 fn parent_of(stat: &str) -> Option<i32> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn who_serves_a_client_holds_a_socket() {
+    fn only_a_process_with_a_socket_may_serve_a_client() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
         assert!(!may_serve_a_client(pid));

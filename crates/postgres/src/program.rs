@@ -1,5 +1,5 @@
-//! Runs PostgreSQL's programs: without a shell, in a defined [`environment`], and with a timeout. An error has the end
-//! of the program's standard error.
+//! Runs PostgreSQL's programs without a shell, in a defined [`environment`], and with a timeout. Errors
+//! include the last lines of the program's stderr.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -18,7 +18,6 @@ use crate::steps::{self, StepKind};
 /// Lines of standard error that are kept for the error message.
 const KEPT_LINES: usize = 20;
 
-/// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
     #[error("cannot run {program}")]
@@ -27,21 +26,15 @@ pub enum ProgramError {
         #[source]
         source: io::Error,
     },
-    #[error("{program} made no progress for {bound:?} and was killed: {stderr}")]
+    #[error("{program} made no progress for {timeout:?} and was killed: {stderr}")]
     Timeout {
         program: String,
         /// The time without progress after which it was killed.
-        bound: Duration,
-        /// The end of its standard error.
+        timeout: Duration,
         stderr: String,
     },
     #[error("{program} failed ({status}): {stderr}")]
-    Failed {
-        program: String,
-        status: ExitStatus,
-        /// The end of its standard error.
-        stderr: String,
-    },
+    Failed { program: String, status: ExitStatus, stderr: String },
 }
 
 #[derive(Debug, Clone)]
@@ -52,13 +45,13 @@ pub struct ProgramOutput {
 }
 
 #[derive(Debug, Clone)]
-pub struct Program {
+pub struct PgProgram {
     path: PathBuf,
     args: Vec<OsString>,
     like_server: bool,
 }
 
-impl Program {
+impl PgProgram {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into(), args: Vec::new(), like_server: false }
     }
@@ -69,7 +62,6 @@ impl Program {
         self
     }
 
-    /// Adds an option and its value.
     #[must_use]
     pub fn option(self, name: &str, value: impl Into<OsString>) -> Self {
         self.arg(name).arg(value)
@@ -85,7 +77,7 @@ impl Program {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// The tokio command. The program is killed when its process handle is dropped.
+    /// Builds the command. The program is killed when its process handle is dropped.
     pub(crate) fn command(&self) -> Command {
         let container = std::env::vars_os();
         let environment = if self.like_server {
@@ -99,13 +91,18 @@ impl Program {
         command
     }
 
-    /// Runs the program for at most `bound`. Any exit code but 0 is an error. `line` gets each line of standard error.
-    pub async fn run(&self, bound: Duration, line: impl FnMut(&str)) -> Result<ProgramOutput, ProgramError> {
-        self.run_unless_stalled(|_| Sample::fixed(bound), line).await
+    /// Runs the program for at most `timeout`. Any exit code but 0 is an error. `line` gets each line of
+    /// standard error.
+    pub async fn run(
+        &self,
+        timeout: Duration,
+        line: impl FnMut(&str),
+    ) -> Result<ProgramOutput, ProgramError> {
+        self.run_unless_stalled(|_| Sample::fixed(timeout), line).await
     }
 
-    /// As [`Program::run`], but for work that may take any time: kills the program once it stalls by `sample`, which
-    /// gets its process id.
+    /// As [`PgProgram::run`], but for work of any duration. Kills the program when `sample`, which receives
+    /// the process id, shows that it has stalled.
     pub async fn run_unless_stalled(
         &self,
         sample: impl FnMut(i32) -> Sample,
@@ -118,13 +115,13 @@ impl Program {
         Err(ProgramError::Failed { program: self.name(), status: finished.status, stderr: finished.stderr })
     }
 
-    /// As [`Program::run`], but accepts any exit code.
+    /// As [`PgProgram::run`], but accepts any exit code.
     pub async fn run_any(
         &self,
-        bound: Duration,
+        timeout: Duration,
         line: impl FnMut(&str),
     ) -> Result<ProgramOutput, ProgramError> {
-        self.run_to_any_end(|_| Sample::fixed(bound), line).await
+        self.run_to_any_end(|_| Sample::fixed(timeout), line).await
     }
 
     pub(crate) async fn run_to_any_end(
@@ -163,14 +160,14 @@ impl Program {
                 Ok(ProgramOutput { status, stdout, stderr: tail.text() })
             }
             Ok(Err(source)) => Err(failed(source)),
-            Err(Stalled(bound)) => {
-                Err(ProgramError::Timeout { program: self.name(), bound, stderr: tail.text() })
+            Err(Stalled(timeout)) => {
+                Err(ProgramError::Timeout { program: self.name(), timeout, stderr: tail.text() })
             }
         }
     }
 }
 
-/// Calls `line` for each line that ends in a line feed or a carriage return, with which programs overwrite their
+/// Calls `line` for each line. A carriage return also ends a line, because programs use it to overwrite their
 /// progress.
 async fn each_line(
     source: Option<impl AsyncRead + Unpin>,
@@ -207,17 +204,17 @@ fn emit(bytes: &[u8], line: &mut impl FnMut(&str)) {
 
 /// The last lines of an output.
 #[derive(Debug, Default)]
-pub(crate) struct Tail(VecDeque<String>);
+struct Tail(VecDeque<String>);
 
 impl Tail {
-    pub(crate) fn push(&mut self, line: &str) {
+    fn push(&mut self, line: &str) {
         if self.0.len() == KEPT_LINES {
             self.0.pop_front();
         }
         self.0.push_back(line.to_owned());
     }
 
-    pub(crate) fn text(&self) -> String {
+    fn text(&self) -> String {
         self.0.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
 }
@@ -230,7 +227,7 @@ mod tests {
     async fn an_error_has_the_programs_output_and_no_pg_variable_is_inherited() {
         let script = "echo out; printf '1%%\\r2%%\\r' >&2; env | grep ^PG >&2; exit 3";
         let mut lines = Vec::new();
-        let program = Program::new("/bin/sh").option("-c", script);
+        let program = PgProgram::new("/bin/sh").option("-c", script);
         let error = program.run(Duration::from_secs(5), |l| lines.push(l.to_owned())).await.unwrap_err();
         assert!(
             matches!(&error, ProgramError::Failed { stderr, .. } if stderr.starts_with("1%; 2%")),
@@ -240,8 +237,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_is_killed_at_its_bound() {
-        let program = Program::new("/bin/sleep").arg("60");
+    async fn a_program_is_killed_at_its_timeout() {
+        let program = PgProgram::new("/bin/sleep").arg("60");
         let error = program.run(Duration::from_millis(50), |_| {}).await.unwrap_err();
         assert!(matches!(error, ProgramError::Timeout { .. }));
     }

@@ -1,8 +1,8 @@
 //! Promotes a standby to primary, on exactly the timeline in the record (§4 step 7, I11).
 //!
-//! A promotion is complete when recovery has ended; the checkpoint after it may take minutes. The caller must have a
-//! fence token, and must have closed the gate, set the standby names and planted the history files before. Tested by
-//! `tests/servers/lifecycle.rs`.
+//! A promotion is complete when recovery has ended; the checkpoint after it may take minutes. The caller must
+//! hold a `FenceToken`, the proof that it won the election. It must already have closed the gate, set the
+//! synchronous standby names and planted the history files. Tested by `tests/servers/lifecycle.rs`.
 
 use std::time::Duration;
 
@@ -14,12 +14,11 @@ use crate::stall::{Sample, Stalled, poll_interval, run_unless_stalled};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promoted {
-    /// The new timeline.
     pub timeline: Timeline,
-    /// A position at or after the end of the timeline's first record. The gate opens when a quorum has flushed it
-    /// (I13).
+    /// A position at or after the end of the timeline's first record. The gate opens when a quorum has
+    /// flushed it (I13).
     pub first_record: Lsn,
-    /// The next transaction id. All visible transactions of earlier terms have lower ids (§4 step 8).
+    /// The next transaction id. All visible transactions of earlier epochs have lower ids (§4 step 8).
     pub fence_xid: u64,
 }
 
@@ -39,30 +38,20 @@ pub enum PromoteError {
     WrongTimeline { expected: Timeline, found: Timeline },
 }
 
-/// Promotes the server and waits until it is a primary on the timeline `expected`.
-pub async fn promote(
-    session: &Session,
-    expected: Timeline,
-    bound: Duration,
-) -> Result<Promoted, PromoteError> {
-    request_promotion(session).await?;
-    wait_until_promoted(session, expected, || Sample::fixed(bound)).await
-}
-
 /// Starts the promotion and does not wait for its end.
 pub async fn request_promotion(session: &Session) -> Result<(), PromoteError> {
     if !in_recovery(session).await? {
         return Err(PromoteError::NotInRecovery);
     }
-    // `pg_promote(true)` would poll ten times less often than [`wait_until_promoted`] (P18).
+    // `pg_promote(true)` polls only every 100 ms, so `wait_until_promoted` does the waiting (P18).
     if !session.value::<bool>("promote", "SELECT pg_promote(false)", &[]).await? {
         return Err(PromoteError::Refused);
     }
     Ok(())
 }
 
-/// Waits after [`request_promotion`] until the server is a primary on the timeline `expected`. Fails if `sample` shows
-/// that recovery has stalled.
+/// Waits after [`request_promotion`] until the server is a primary on the timeline `expected`. Fails if
+/// `sample` shows that recovery has stalled.
 pub async fn wait_until_promoted(
     session: &Session,
     expected: Timeline,
@@ -83,8 +72,8 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     loop {
         match in_recovery(session).await {
             Ok(false) => return Ok(()),
-            // An earlier statement on this session may wait for a lock that replay holds until the promotion is
-            // complete, and answers come in order.
+            // A timeout is not an error: an earlier statement on this session may wait for a lock that replay
+            // holds until the promotion completes, and answers arrive in order.
             Ok(true) | Err(SqlError::Timeout { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -92,12 +81,19 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     }
 }
 
-/// The timeline of a primary: the first eight digits in the name of the file that it writes to.
+/// The timeline that a primary writes to.
 pub async fn written_timeline(session: &Session) -> Result<Timeline, SqlError> {
     const WHAT: &str = "read the timeline";
-    let file: String = session.value(WHAT, "SELECT pg_walfile_name(pg_current_wal_lsn())", &[]).await?;
+    timeline_of_wal_file(
+        WHAT,
+        session.value(WHAT, "SELECT pg_walfile_name(pg_current_wal_lsn())", &[]).await?,
+    )
+}
+
+/// Parses the timeline from the first eight digits of a result of `pg_walfile_name`.
+pub(crate) fn timeline_of_wal_file(what: &'static str, file: String) -> Result<Timeline, SqlError> {
     let digits = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
-    digits.map(Timeline).ok_or(SqlError::Answer { what: WHAT, value: file })
+    digits.map(Timeline).ok_or(SqlError::Answer { what, value: file })
 }
 
 /// Whether everything up to `end` is replayed. Always true for a primary.
@@ -119,28 +115,19 @@ pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
     lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
 }
 
-/// Writes and flushes the first record after a start as primary, and returns a position at or after its end (I13).
-/// PostgreSQL itself writes none when it starts after a clean stop.
+/// Writes and flushes the first record after a start as primary, and returns a position at or after its end
+/// (I13). PostgreSQL itself writes none when it starts after a clean stop.
 pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     let write = "SELECT pg_logical_emit_message(true, 'matriarch', 'start')::text";
     session.value::<String>("write the first record", write, &[]).await?;
     flush_position(session).await
 }
 
-/// The next transaction id with its epoch. All visible transactions of earlier terms have lower ids (`fenceXid`, §4
-/// step 8).
+/// The next transaction id, in its 64-bit form. All visible transactions of earlier leaders have lower ids
+/// (`fenceXid`, §4 step 8).
 pub async fn fence_xid(session: &Session) -> Result<u64, SqlError> {
     const WHAT: &str = "read the next transaction id";
     let text: String =
         session.value(WHAT, "SELECT pg_snapshot_xmax(pg_current_snapshot())::text", &[]).await?;
     text.parse().map_err(|_| SqlError::Answer { what: WHAT, value: text })
-}
-
-/// The timeline in the control file of the running server. A member may rewind to this server only if it is the
-/// recorded one (P22).
-pub async fn control_timeline(session: &Session) -> Result<Timeline, SqlError> {
-    const WHAT: &str = "read the control file's timeline";
-    let row = session.row(WHAT, "SELECT (pg_control_checkpoint()).timeline_id::bigint", &[]).await?;
-    let id: i64 = column(WHAT, &row, 0)?;
-    u32::try_from(id).map(Timeline).map_err(|_| SqlError::Answer { what: WHAT, value: id.to_string() })
 }

@@ -1,11 +1,12 @@
-//! Quotes names and literals for SQL statements that take no parameters (DDL). Tested by `tests/servers/roles.rs`, too.
+//! Quotes names and literals for SQL statements that take no parameters (DDL). Tested by
+//! `tests/servers/roles.rs`, too.
 
 /// Why a text cannot be a PostgreSQL name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentifierError {
     #[error("a name must not be empty")]
     Empty,
-    /// PostgreSQL would silently cut it at 63 bytes, which makes it another name.
+    /// PostgreSQL would silently truncate it to 63 bytes, which yields a different name.
     #[error("the name {0:?} has more than 63 bytes")]
     TooLong(String),
     #[error("a NUL byte in a name or a text")]

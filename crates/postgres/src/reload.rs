@@ -1,8 +1,8 @@
 //! Reloads the configuration and waits until the postmaster has read it.
 //!
-//! `pg_reload_conf()` only sends a signal. The postmaster handles signals before it accepts the next connection, so it
-//! has read the files when it answers a new one. Other processes read them some time later (P13). An error in a file is
-//! reported. Tested by `tests/servers/settings.rs` and `tests/servers/gate.rs`.
+//! `pg_reload_conf()` only sends a signal. The postmaster handles signals before it accepts the next
+//! connection, so it has read the files once it answers a new connection. Other processes read them some time
+//! later (P13). Tested by `tests/servers/settings.rs` and `tests/servers/gate.rs`.
 
 use std::time::Duration;
 
@@ -10,33 +10,33 @@ use crate::layout::Layout;
 use crate::server::has_processed_signals;
 use crate::session::{Session, SqlError, column};
 
-/// Why the new configuration may not be in force.
+/// Why the new configuration may not be in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     #[error("cannot reload")]
     Sql(#[from] SqlError),
-    #[error("the server has not read the configuration within {bound:?}")]
-    Timeout { bound: Duration },
+    #[error("the server has not read the configuration within {timeout:?}")]
+    Timeout { timeout: Duration },
     /// A file has errors, so the server has not applied all of it.
     #[error("the configuration has errors: {}", problems.join("; "))]
     Problems {
-        /// Each with its file and line.
+        /// Each entry names the file and the line.
         problems: Vec<String>,
     },
 }
 
-/// Reloads and returns when the postmaster has read all files.
-pub async fn reload(layout: &Layout, session: &Session, bound: Duration) -> Result<(), ReloadError> {
+/// Reloads and waits until the postmaster has read all files. Fails if a file has errors.
+pub async fn reload(layout: &Layout, session: &Session, timeout: Duration) -> Result<(), ReloadError> {
     request_reload(session).await?;
-    let (read, problems) = tokio::join!(has_processed_signals(layout, bound), find_errors(session));
+    let (read, problems) = tokio::join!(has_processed_signals(layout, timeout), find_errors(session));
     let problems = problems?;
     if !problems.is_empty() {
         return Err(ReloadError::Problems { problems });
     }
-    if read { Ok(()) } else { Err(ReloadError::Timeout { bound }) }
+    if read { Ok(()) } else { Err(ReloadError::Timeout { timeout }) }
 }
 
-/// Sends the signal only.
+/// Sends the reload signal without waiting.
 pub(crate) async fn request_reload(session: &Session) -> Result<(), SqlError> {
     session.value::<bool>("request a reload", "SELECT pg_reload_conf()", &[]).await.map(|_| ())
 }
@@ -52,8 +52,8 @@ SELECT name, format('%s line %s: %s: %s', regexp_replace(sourcefile, '.*/', ''),
 SELECT format('pg_hba.conf line %s: %s', line_number, error) FROM pg_hba_file_rules WHERE error IS NOT NULL
 UNION ALL
 SELECT format('pg_ident.conf line %s: %s', line_number, error) FROM pg_ident_file_mappings WHERE error IS NOT NULL";
-    // Invalid values and those that need a restart have the same error text; `pending_restart` distinguishes them. Run
-    // this query first, because it sets that flag.
+    // `pg_file_settings` shows the same error for invalid values and for values that need a restart; only
+    // `pending_restart` tells them apart. Query `pg_file_settings` first, because that sets the flag.
     let settings = session.rows(WHAT, SETTINGS, &[]).await?;
     let (waiting, access) =
         tokio::try_join!(crate::parameters::pending_restart(session), session.rows(WHAT, ACCESS, &[]))?;

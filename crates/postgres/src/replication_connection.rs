@@ -1,9 +1,9 @@
 //! A replication connection to the member's own server, for two tasks that no SQL function can do.
 //!
-//! `IDENTIFY_SYSTEM` is the only way to learn which timeline a standby *replays* (§4 step 3d); SQL functions show that
-//! of the last checkpoint or of the walreceiver. And only a walsender can clear the `xmin` of a slot. The driver
-//! `tokio-postgres` has no replication mode, so this module exchanges the few messages itself. Tested by
-//! `tests/servers/seal.rs` and `tests/servers/slots.rs`.
+//! `IDENTIFY_SYSTEM` is the only way to learn which timeline a standby *replays* (§4 step 3d); SQL functions
+//! show only the timeline of the last checkpoint or of the walreceiver. And only a walsender can clear the
+//! `xmin` of a slot. `tokio-postgres` has no replication mode, so this module speaks the wire protocol
+//! itself. Tested by `tests/servers/seal.rs` and `tests/servers/slots.rs`.
 
 use std::io;
 use std::time::Duration;
@@ -26,20 +26,19 @@ const COPY_BOTH: u8 = b'W';
 /// The answer to `IDENTIFY_SYSTEM`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SystemIdentity {
-    /// The identifier of the database, which all its copies have.
+    /// Identifies the database cluster. All its clones have the same value.
     pub system_identifier: u64,
     /// The timeline that the server writes or replays.
     pub timeline: Timeline,
-    /// The flush position of a primary. For a standby, the higher one of what it has received and replayed on that
-    /// timeline.
+    /// The flush position of a primary. For a standby, the higher one of what it has received and replayed on
+    /// that timeline.
     pub flushed: Lsn,
 }
 
-/// Why a replication command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicationConnectionError {
     #[error("the replication connection failed")]
-    Connection(#[source] io::Error),
+    Connection(#[from] io::Error),
     #[error("no answer on a replication connection within {0:?}")]
     Timeout(Duration),
     #[error("the server refused a replication command: {0}")]
@@ -48,12 +47,12 @@ pub enum ReplicationConnectionError {
     Answer(Vec<String>),
 }
 
-/// A replication connection to the member's own server. It is opened when it is first needed, and kept, because each
-/// connection is a process of the server.
+/// A replication connection to the local server. It is opened on first use and then kept, because each new
+/// connection makes the server fork.
 #[derive(Debug)]
 pub struct ReplicationConnection {
     layout: Layout,
-    connection: Option<Connection>,
+    connection: Option<WalsenderSocket>,
 }
 
 impl ReplicationConnection {
@@ -64,10 +63,10 @@ impl ReplicationConnection {
     /// Sends `IDENTIFY_SYSTEM`. Connects again if the connection has ended since the last command.
     pub async fn identify_system(
         &mut self,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<SystemIdentity, ReplicationConnectionError> {
-        // Take the connection out of `self`: if this future is dropped, the connection closes, and a late answer cannot
-        // be mistaken for the next one.
+        // Take the connection out of `self`: if this future is dropped, the connection closes, and a late
+        // answer cannot be mistaken for the next one.
         let kept = self.connection.take();
         let asked = async {
             if let Some(mut connection) = kept
@@ -75,13 +74,13 @@ impl ReplicationConnection {
             {
                 return Ok((connection, row));
             }
-            let mut connection = Connection::open(&self.layout).await?;
+            let mut connection = WalsenderSocket::open(&self.layout).await?;
             let row = connection.identify_system().await?;
-            Ok((connection, row))
+            Ok::<_, ReplicationConnectionError>((connection, row))
         };
-        let (connection, row) = tokio::time::timeout(bound, asked)
+        let (connection, row) = tokio::time::timeout(timeout, asked)
             .await
-            .map_err(|_| ReplicationConnectionError::Timeout(bound))??;
+            .map_err(|_| ReplicationConnectionError::Timeout(timeout))??;
         let identity = parse_identity(row)?;
         self.connection = Some(connection);
         Ok(identity)
@@ -95,20 +94,20 @@ impl ReplicationConnection {
 
 /// Clears the `xmin` that a standby's feedback has left in its slot. The slot keeps its WAL.
 ///
-/// A slot with an `xmin` holds back VACUUM, even after its server has become a standby itself. PostgreSQL clears it
-/// when a standby with `hot_standby_feedback = off` streams, so this function sends what such a standby would send. It
-/// receives and confirms no WAL. The server refuses this while the slot is in use.
+/// A slot with an `xmin` holds back VACUUM, even after its server has become a standby itself. PostgreSQL
+/// clears it when a standby with `hot_standby_feedback = off` streams, so this function sends what such a
+/// standby would send. It receives and confirms no WAL. The server refuses this while the slot is in use.
 pub async fn release_xmin(
     layout: &Layout,
     member: Incarnation,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), ReplicationConnectionError> {
     let released = async {
-        let mut connection = Connection::open(layout).await?;
+        let mut connection = WalsenderSocket::open(layout).await?;
         let own = parse_identity(connection.identify_system().await?)?;
         connection.release_xmin(&ha::types::application_name(member), own.flushed).await
     };
-    tokio::time::timeout(bound, released).await.map_err(|_| ReplicationConnectionError::Timeout(bound))?
+    tokio::time::timeout(timeout, released).await.map_err(|_| ReplicationConnectionError::Timeout(timeout))?
 }
 
 fn parse_identity(row: Vec<String>) -> Result<SystemIdentity, ReplicationConnectionError> {
@@ -123,15 +122,14 @@ fn parse_identity(row: Vec<String>) -> Result<SystemIdentity, ReplicationConnect
 }
 
 #[derive(Debug)]
-struct Connection {
+struct WalsenderSocket {
     stream: UnixStream,
     buffer: BytesMut,
 }
 
-impl Connection {
+impl WalsenderSocket {
     async fn open(layout: &Layout) -> Result<Self, ReplicationConnectionError> {
-        let stream =
-            UnixStream::connect(layout.socket()).await.map_err(ReplicationConnectionError::Connection)?;
+        let stream = UnixStream::connect(layout.socket()).await?;
         let mut connection = Self { stream, buffer: BytesMut::with_capacity(1024) };
         let parameters = [
             ("user", SUPERUSER),
@@ -140,7 +138,7 @@ impl Connection {
             ("application_name", APPLICATION_NAME),
         ];
         let mut out = BytesMut::new();
-        frontend::startup_message(parameters, &mut out).map_err(ReplicationConnectionError::Connection)?;
+        frontend::startup_message(parameters, &mut out)?;
         connection.send(&mut out).await?;
         connection.until_ready().await?;
         Ok(connection)
@@ -148,7 +146,7 @@ impl Connection {
 
     async fn identify_system(&mut self) -> Result<Vec<String>, ReplicationConnectionError> {
         let mut out = BytesMut::new();
-        frontend::query("IDENTIFY_SYSTEM", &mut out).map_err(ReplicationConnectionError::Connection)?;
+        frontend::query("IDENTIFY_SYSTEM", &mut out)?;
         self.send(&mut out).await?;
         self.until_ready().await
     }
@@ -156,22 +154,23 @@ impl Connection {
     async fn release_xmin(&mut self, slot: &str, from: Lsn) -> Result<(), ReplicationConnectionError> {
         let mut out = BytesMut::new();
         let start = format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {from}");
-        frontend::query(&start, &mut out).map_err(ReplicationConnectionError::Connection)?;
-        // The message "Hot standby feedback": the time, then xmin and catalog_xmin with their epochs. Zero means none.
+        frontend::query(&start, &mut out)?;
+        // The message "Hot standby feedback": the time, then xmin and catalog_xmin with their epochs. Zero
+        // means none.
         let mut feedback = BytesMut::from(&b"h"[..]);
         feedback.extend_from_slice(&[0; 24]);
-        frontend::CopyData::new(feedback).map_err(ReplicationConnectionError::Connection)?.write(&mut out);
+        frontend::CopyData::new(feedback)?.write(&mut out);
         frontend::copy_done(&mut out);
         self.send(&mut out).await?;
         self.until_ready().await.map(drop)
     }
 
     async fn send(&mut self, out: &mut BytesMut) -> Result<(), ReplicationConnectionError> {
-        self.stream.write_all(&out.split()).await.map_err(ReplicationConnectionError::Connection)
+        Ok(self.stream.write_all(&out.split()).await?)
     }
 
     /// The next complete message. Skips `CopyBothResponse`, which the library does not know.
-    fn next(&mut self) -> io::Result<Option<Message>> {
+    fn next_message(&mut self) -> io::Result<Option<Message>> {
         if let Some(header) = Header::parse(&self.buffer)?.filter(|header| header.tag() == COPY_BOTH) {
             let length = usize::try_from(header.len()).unwrap_or_default() + 1;
             if self.buffer.len() < length {
@@ -186,11 +185,11 @@ impl Connection {
     async fn until_ready(&mut self) -> Result<Vec<String>, ReplicationConnectionError> {
         let mut last = Vec::new();
         loop {
-            while let Some(message) = self.next().map_err(ReplicationConnectionError::Connection)? {
+            while let Some(message) = self.next_message()? {
                 match message {
                     Message::ReadyForQuery(_) => return Ok(last),
                     Message::DataRow(row) => {
-                        last = columns_as_text(&row).map_err(ReplicationConnectionError::Connection)?;
+                        last = columns_as_text(&row)?;
                     }
                     Message::ErrorResponse(body) => {
                         return Err(ReplicationConnectionError::Refused(error_text(&body)));
@@ -210,12 +209,7 @@ impl Connection {
                     }
                 }
             }
-            let read = self
-                .stream
-                .read_buf(&mut self.buffer)
-                .await
-                .map_err(ReplicationConnectionError::Connection)?;
-            if read == 0 {
+            if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 return Err(ReplicationConnectionError::Connection(io::ErrorKind::UnexpectedEof.into()));
             }
         }

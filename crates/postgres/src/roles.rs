@@ -1,8 +1,9 @@
-//! Creates the roles of members and the application, and the first database. Every function can be repeated.
+//! Creates the roles of members and of the application, and the first database. Every function is idempotent.
 //!
-//! What a user has dropped is not created again. A member's role may only replicate and do what a rewind needs. The
-//! statements run with `synchronous_commit = local`, so call them before the gate opens and let the quorum flush what
-//! follows (I13). Tested by `tests/servers/roles.rs`.
+//! Objects of the application that a user has dropped are not created again. A member's role may only
+//! replicate and call the functions that `pg_rewind` needs. The statements run with
+//! `synchronous_commit = local`, so run them before the gate opens, and wait until a quorum has flushed a
+//! later record (I13). Tested by `tests/servers/roles.rs`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,6 @@ use crate::replication::slots::Dropped;
 use crate::session::{Session, SqlError, column};
 use crate::settings::{MEMBER_GROUP, SUPERUSER};
 
-/// Why a role or database could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum RolesError {
     #[error("not a usable name")]
@@ -45,11 +45,11 @@ const REWIND_FUNCTIONS: &[&str] = &[
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Creates the group of the members' roles and grants it what a rewind needs. `session` must be connected to the
-/// database [`SUPERUSER`].
+/// Creates the group of the members' roles and grants it what a rewind needs. `session` must be connected to
+/// the database [`SUPERUSER`].
 pub async fn ensure_member_group(session: &Session) -> Result<(), RolesError> {
     let group = quote_identifier(MEMBER_GROUP)?;
-    if !exists(session, MEMBER_GROUP).await? {
+    if !role_exists(session, MEMBER_GROUP).await? {
         session.batch("create the members' group", &format!("CREATE ROLE {group} NOLOGIN")).await?;
     }
     for function in REWIND_FUNCTIONS {
@@ -65,8 +65,8 @@ pub async fn ensure_member_group(session: &Session) -> Result<(), RolesError> {
     Ok(())
 }
 
-/// Creates missing replication roles of these members and returns the members whose role it has created. The group must
-/// exist.
+/// Creates missing replication roles of these members and returns the members whose role it has created. The
+/// group must exist.
 pub async fn ensure_member_roles(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -74,7 +74,7 @@ pub async fn ensure_member_roles(
     let mut made = BTreeSet::new();
     for member in members {
         let name = ha::types::application_name(*member);
-        if exists(session, &name).await? {
+        if role_exists(session, &name).await? {
             continue;
         }
         let create = format!(
@@ -109,11 +109,11 @@ pub async fn drop_member_role(session: &Session, member: Incarnation) -> Result<
     Ok(())
 }
 
-/// Drops the roles `m_…` of members not in `members`. A role that streams now, or that owns objects, stays and is
-/// reported as in use.
+/// Drops the roles `m_…` of members not in `members`. A role that streams now, or that owns objects, stays
+/// and is reported as in use.
 ///
-/// Call it on the primary with the same members as [`crate::replication::slots::drop_slots_except`], because a member
-/// cannot stream or clone without its role.
+/// Call it on the primary with the same members as [`crate::replication::slots::drop_slots_except`], because
+/// a member cannot stream or clone without its role.
 pub async fn drop_roles_except(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -133,20 +133,20 @@ pub async fn drop_roles_except(
                 }
                 Err(error) => return Err(error),
             };
-        let fate = if dropped { &mut outcome.dropped } else { &mut outcome.in_use };
-        fate.insert(*member);
+        let list = if dropped { &mut outcome.dropped } else { &mut outcome.in_use };
+        list.insert(*member);
     }
     Ok(outcome)
 }
 
 /// Creates the application's role, password and database in a new cluster. True if anything has changed.
 ///
-/// The password comes last. Once it has been applied, everything exists, and a user may drop, rename or give away any
-/// of it. [`passwords::apply`] applies later passwords.
+/// The password is applied last, so an applied password shows that everything was created. From then on, a
+/// user may drop, rename or reassign these objects. [`passwords::apply`] applies later passwords.
 ///
-/// The database [`SUPERUSER`] exists from the beginning, and most tools use it by default. If the application's
-/// database has this name, the application gets it as the owner. The agent's own sessions in it do not trust its
-/// content (`session.rs`).
+/// The database `postgres` always exists, and most tools use it by default. If the application's database has
+/// this name, the application becomes its owner. That is safe, because the agent's sessions do not trust the
+/// content of that database (`session.rs`).
 pub async fn ensure_application(
     session: &Session,
     application: &Application,
@@ -164,7 +164,7 @@ pub async fn ensure_application(
     }
     let owner = quote_identifier(&application.owner)?;
     let database = quote_identifier(&application.database)?;
-    if !exists(session, &application.owner).await? {
+    if !role_exists(session, &application.owner).await? {
         let make = format!("CREATE ROLE {owner} LOGIN NOSUPERUSER NOREPLICATION NOCREATEDB NOCREATEROLE");
         session.batch("create the application's role", &make).await?;
     }
@@ -172,14 +172,14 @@ pub async fn ensure_application(
     if !session.value::<bool>("find the database", there, &[&application.database]).await? {
         let make = format!("CREATE DATABASE {database} OWNER {owner}");
         session.batch("create the application's database", &make).await?;
-    } else if application.database == SUPERUSER && is_the_superusers(session, SUPERUSER).await? {
+    } else if application.database == SUPERUSER && is_owned_by_superuser(session, SUPERUSER).await? {
         let give = format!("ALTER DATABASE {database} OWNER TO {owner}");
         session.batch("make the application the owner of its database", &give).await?;
     }
     passwords::apply(session, account, password).await
 }
 
-async fn is_the_superusers(session: &Session, database: &str) -> Result<bool, SqlError> {
+async fn is_owned_by_superuser(session: &Session, database: &str) -> Result<bool, SqlError> {
     const QUERY: &str =
         "SELECT pg_get_userbyid(datdba) = $2::text::name FROM pg_database WHERE datname = $1::text::name";
     session.value("find the database's owner", QUERY, &[&database, &SUPERUSER]).await
@@ -194,7 +194,7 @@ fn is_reserved_role(name: &str) -> bool {
         || crate::replication::standbys::member_of(name).is_some()
 }
 
-async fn exists(session: &Session, role: &str) -> Result<bool, SqlError> {
-    let there = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)";
-    session.value("find a role", there, &[&role]).await
+pub(crate) async fn role_exists(session: &Session, role: &str) -> Result<bool, SqlError> {
+    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)";
+    session.value("find a role", QUERY, &[&role]).await
 }

@@ -1,5 +1,5 @@
-//! Creates and checks SCRAM-SHA-256 verifiers, so that no clear password gets into a statement, a log or the process
-//! list.
+//! Creates and checks SCRAM-SHA-256 verifiers, so that no cleartext password appears in a statement, a log or
+//! the process list.
 //!
 //! Tested against the driver's own implementation, and by a login to a server in `tests/servers/roles.rs`.
 
@@ -11,8 +11,9 @@ use ring::{digest, hmac, pbkdf2};
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
-/// Verifiers with more iterations are not checked. Users choose the number, and the largest one would take minutes.
-const MOST_ITERATIONS: u32 = 1_000_000;
+/// Verifiers with more iterations are not checked. Users choose the number, and the largest one would take
+/// minutes.
+const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// A verifier as PostgreSQL stores it: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,7 +31,6 @@ impl Verifier {
         Self(postgres_protocol::password::scram_sha_256(password.as_bytes()))
     }
 
-    /// A new verifier with this salt.
     pub(crate) fn salted(password: &str, salt: &[u8]) -> Self {
         let (stored, server) = keys(password, salt, ITERATIONS);
         let [salt, stored, server] = [salt, &stored, &server].map(|part| STANDARD.encode(part));
@@ -46,7 +46,7 @@ impl Verifier {
         STANDARD.encode(self.salt())
     }
 
-    /// Parses a verifier. `None` for any other form, so that a parsed one is safe in a literal.
+    /// Parses a verifier. Rejects any other text, so that the result is safe in an SQL literal.
     pub fn parse(text: &str) -> Option<Self> {
         parts(text).map(|_| Self(text.to_owned()))
     }
@@ -55,10 +55,10 @@ impl Verifier {
         &self.0
     }
 
-    /// Whether this verifier accepts the password; `None` if the check would take too long. It may take up to a second,
-    /// depending on the number of iterations.
+    /// Whether this verifier accepts the password; `None` if the check would take too long. It may take up to
+    /// a second, depending on the number of iterations.
     pub fn accepts(&self, password: &str) -> Option<bool> {
-        let parts = parts(&self.0).filter(|parts| parts.iterations.get() <= MOST_ITERATIONS)?;
+        let parts = parts(&self.0).filter(|parts| parts.iterations.get() <= MAX_ITERATIONS)?;
         let (stored, server) = keys(password, &parts.salt, parts.iterations);
         Some(stored == parts.stored_key && server == parts.server_key)
     }
@@ -66,7 +66,7 @@ impl Verifier {
 
 /// `StoredKey` and `ServerKey` (RFC 5802).
 fn keys(password: &str, salt: &[u8], iterations: NonZeroU32) -> (Vec<u8>, Vec<u8>) {
-    // PostgreSQL uses the unchanged bytes if SASLprep fails, too.
+    // Like PostgreSQL, use the raw bytes if SASLprep fails.
     let prepared = stringprep::saslprep(password)
         .map_or_else(|_| password.as_bytes().to_vec(), |prepared| prepared.as_bytes().to_vec());
     let mut salted = [0; digest::SHA256_OUTPUT_LEN];
@@ -77,20 +77,20 @@ fn keys(password: &str, salt: &[u8], iterations: NonZeroU32) -> (Vec<u8>, Vec<u8
     (stored_key.as_ref().to_vec(), hmac::sign(&key, b"Server Key").as_ref().to_vec())
 }
 
-struct Parts {
+struct VerifierParts {
     iterations: NonZeroU32,
     salt: Vec<u8>,
     stored_key: Vec<u8>,
     server_key: Vec<u8>,
 }
 
-fn parts(text: &str) -> Option<Parts> {
+fn parts(text: &str) -> Option<VerifierParts> {
     let rest = text.strip_prefix("SCRAM-SHA-256$")?;
     let (head, keys) = rest.split_once('$')?;
     let (iterations, salt) = head.split_once(':')?;
     let (stored, server) = keys.split_once(':')?;
     let key = |text: &str| STANDARD.decode(text).ok().filter(|k| k.len() == digest::SHA256_OUTPUT_LEN);
-    Some(Parts {
+    Some(VerifierParts {
         iterations: iterations.parse().ok()?,
         salt: STANDARD.decode(salt).ok()?,
         stored_key: key(stored)?,
@@ -117,13 +117,13 @@ mod tests {
     }
 
     #[test]
-    fn a_verifier_of_endless_work_is_not_tried() {
+    fn a_verifier_with_too_many_iterations_is_not_checked() {
         let endless = Verifier::new("secret").0.replacen("4096", "2147483647", 1);
         assert_eq!(Verifier::parse(&endless).unwrap().accepts("secret"), None);
     }
 
     #[test]
-    fn anything_else_is_no_verifier() {
+    fn malformed_verifiers_are_rejected() {
         for text in ["", "md5abc", "SCRAM-SHA-256$x", "SCRAM-SHA-256$4096:c2FsdA==$a:b'; DROP ROLE x; --"] {
             assert_eq!(Verifier::parse(text), None, "{text:?}");
         }

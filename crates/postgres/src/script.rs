@@ -1,8 +1,8 @@
-//! Splits SQL files of users into statements, which [`session`] runs one after the other.
+//! Splits users' SQL files into statements, which [`session`] runs one after the other.
 //!
-//! It follows the rules of psql and refuses what only psql can do. Statements that are sent together are one
-//! transaction, in which `CREATE DATABASE` fails, so each is sent by itself. A file may have passwords, so its text
-//! must never be shown. Tested by `tests/servers/script.rs`, too.
+//! It splits as psql does, and rejects features that only psql has. Each statement is sent separately,
+//! because statements that are sent together form one transaction, in which `CREATE DATABASE` fails. A file
+//! may contain passwords, so its text must never be logged. Tested by `tests/servers/script.rs`, too.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub struct Script {
     contents: Contents,
 }
 
-/// Whether the file may be shown. PostgreSQL quotes parts of a statement in its errors.
+/// Whether error messages may quote the file, as PostgreSQL's own messages do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Contents {
     Public,
@@ -64,7 +64,7 @@ impl Script {
     pub fn parse(text: &str, contents: Contents) -> Result<Self, ScriptError> {
         // Some editors begin a file with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let mut scanner = Scanner { text, at: 0, line: 1, in_statement: Within::default() };
+        let mut scanner = Scanner { text, at: 0, line: 1, in_statement: StatementState::default() };
         let mut statements = Vec::new();
         while let Some(statement) = scanner.statement()? {
             statements.push(statement);
@@ -78,37 +78,39 @@ struct Scanner<'a> {
     text: &'a str,
     at: usize,
     line: usize,
-    in_statement: Within,
+    in_statement: StatementState,
 }
 
-/// The state within a statement.
 #[derive(Default)]
-struct Within {
-    /// The first words of the statement in lower case, by which its kind is recognised.
+struct StatementState {
+    /// The first words of the statement in lower case, by which its kind is recognized.
     words: Vec<String>,
     /// The previous word in lower case.
     last_word: String,
-    /// The number of open parentheses. The body of a rule has several statements in them.
+    /// The number of open parentheses. A semicolon inside them, as in the body of a rule, does not end the
+    /// statement.
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// Set after a string with escapes, because a string that continues it on another line has escapes, too.
+    /// Set after an `E'…'` string, because a string that continues it on a later line also has backslash
+    /// escapes.
     after_escapes: Option<AfterEscapes>,
 }
 
-/// Whether a line break follows the string. Only then does another string continue it.
+/// Whether a line break has followed an `E'…'` string. Only then does the next string continue it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AfterEscapes {
     SameLine,
     FurtherLine,
 }
 
-const WORDS: usize = 4;
+/// Enough to recognize `CREATE OR REPLACE FUNCTION`.
+const LEADING_WORDS: usize = 4;
 
 impl<'a> Scanner<'a> {
     /// Returns the next statement; `None` at the end of the file.
     fn statement(&mut self) -> Result<Option<Statement>, ScriptError> {
-        self.in_statement = Within::default();
+        self.in_statement = StatementState::default();
         let mut begin = None;
         while let Some(next) = self.rest().chars().next() {
             let (from, line) = (self.at, self.line);
@@ -164,7 +166,7 @@ impl<'a> Scanner<'a> {
             return Ok(true);
         }
         if rest.starts_with("/*") {
-            let length = comment(rest).ok_or(ScriptError::Open { line, what: "comment" })?;
+            let length = comment_length(rest).ok_or(ScriptError::Open { line, what: "comment" })?;
             self.advance(length);
             self.in_statement.after_escapes = None;
             return Ok(true);
@@ -172,8 +174,8 @@ impl<'a> Scanner<'a> {
         Ok(false)
     }
 
-    /// Skips `\restrict` and `\unrestrict`, which `pg_dump` writes to switch psql's commands off. Here no such command
-    /// works anyway.
+    /// Skips `\restrict` and `\unrestrict`, which `pg_dump` writes to disable psql's backslash commands. They
+    /// are not needed here, because no backslash command works.
     fn skip_restrict(&mut self) -> bool {
         let line = self.rest().lines().next().unwrap_or_default();
         let skips = line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
@@ -192,12 +194,12 @@ impl<'a> Scanner<'a> {
             '\\' => return Err(ScriptError::Backslash { line }),
             '\'' => {
                 let escapes = after_escapes == Some(AfterEscapes::FurtherLine);
-                self.string(rest, 0, escapes)?
+                self.string_length(rest, 0, escapes)?
             }
             'e' | 'E' if rest.get(1..).is_some_and(|rest| rest.starts_with('\'')) => {
-                self.string(rest, 1, true)?
+                self.string_length(rest, 1, true)?
             }
-            '"' => quoted(rest, '"', false).ok_or(ScriptError::Open { line, what: "quoted name" })?,
+            '"' => quoted_length(rest, '"', false).ok_or(ScriptError::Open { line, what: "quoted name" })?,
             '$' => match dollar_tag(rest) {
                 Some(tag) => {
                     let body = rest.get(tag.len()..).unwrap_or_default();
@@ -218,7 +220,7 @@ impl<'a> Scanner<'a> {
                 is_word = true;
                 rest.find(|next| !continues_name(next)).unwrap_or(rest.len())
             }
-            // A number is one token with the letters in it, such as 1e5.
+            // Letters in a number, as in 1e5, belong to the same token.
             _ if first.is_ascii_digit() => {
                 rest.find(|next: char| !next.is_ascii_alphanumeric() && next != '_').unwrap_or(rest.len())
             }
@@ -242,26 +244,25 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn string(&self, rest: &str, prefix: usize, escapes: bool) -> Result<usize, ScriptError> {
+    fn string_length(&self, rest: &str, prefix: usize, escapes: bool) -> Result<usize, ScriptError> {
         let string = rest.get(prefix..).unwrap_or_default();
-        let length = quoted(string, '\'', escapes);
+        let length = quoted_length(string, '\'', escapes);
         Ok(prefix + length.ok_or(ScriptError::Open { line: self.line, what: "quoted text" })?)
     }
 
     /// Handles an unquoted word.
     fn word(&mut self, word: String) -> Result<(), ScriptError> {
         let line = self.line;
-        let within = &mut self.in_statement;
-        if within.words.len() < WORDS {
-            within.words.push(word.clone());
+        let state = &mut self.in_statement;
+        if state.words.len() < LEADING_WORDS {
+            state.words.push(word.clone());
         }
-        let words: Vec<&str> = within.words.iter().map(String::as_str).collect();
+        let words: Vec<&str> = state.words.iter().map(String::as_str).collect();
         if words == ["alter", "system"] {
             return Err(ScriptError::AlterSystem { line });
         }
-        let copies = words.first() == Some(&"copy") && within.parentheses == 0;
-        if copies
-            && matches!((within.last_word.as_str(), word.as_str()), ("from", "stdin") | ("to", "stdout"))
+        let copies = words.first() == Some(&"copy") && state.parentheses == 0;
+        if copies && matches!((state.last_word.as_str(), word.as_str()), ("from", "stdin") | ("to", "stdout"))
         {
             return Err(ScriptError::Copy { line });
         }
@@ -270,21 +271,22 @@ impl<'a> Scanner<'a> {
             ["create", "function" | "procedure", ..]
                 | ["create", "or", "replace", "function" | "procedure", ..]
         );
-        if makes_function && within.parentheses == 0 {
+        if makes_function && state.parentheses == 0 {
             match word.as_str() {
-                "begin" => within.blocks += 1,
-                "case" if within.blocks > 0 => within.blocks += 1,
-                "end" => within.blocks = within.blocks.saturating_sub(1),
+                "begin" => state.blocks += 1,
+                "case" if state.blocks > 0 => state.blocks += 1,
+                "end" => state.blocks = state.blocks.saturating_sub(1),
                 _ => {}
             }
         }
-        within.last_word = word;
+        state.last_word = word;
         Ok(())
     }
 }
 
-/// The length of the comment at the beginning of `text`, with nested ones; `None` if it does not end.
-fn comment(text: &str) -> Option<usize> {
+/// The length of the block comment at the start of `text`, including nested comments. `None` if it is not
+/// closed.
+fn comment_length(text: &str) -> Option<usize> {
     let (mut depth, mut at) = (0_usize, 0);
     loop {
         let rest = text.get(at..)?;
@@ -305,7 +307,7 @@ fn comment(text: &str) -> Option<usize> {
 }
 
 /// The length of the quoted string or name at the beginning of `text`; `None` if it does not end.
-fn quoted(text: &str, quote: char, escapes: bool) -> Option<usize> {
+fn quoted_length(text: &str, quote: char, escapes: bool) -> Option<usize> {
     let mut letters = text.char_indices().skip(1);
     while let Some((at, letter)) = letters.next() {
         if letter == '\\' && escapes {

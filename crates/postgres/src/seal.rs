@@ -1,14 +1,15 @@
-//! Seals a standby: stops its stream, so that it acknowledges nothing of the old leader any more, and finds the end of
-//! its WAL (§4 step 3, I2).
+//! Seals a standby: stops its stream, so that it acknowledges no more WAL of the old leader, and finds the
+//! end of its WAL (§4 step 3, I2).
 //!
-//! The stream counts as stopped only when no walreceiver runs and none can still start with the old address. Two things
-//! prove that:
+//! The stream counts as stopped only when no walreceiver runs and none can still start with the old address.
+//! Two things prove that:
 //!
-//! 1. The startup process knows the empty `primary_conninfo`. It gets the signal for the reload directly, and must then
-//!    confirm a pause of replay *twice*. It handles signals before each confirmation, and the second one begins after
-//!    the signal has arrived.
-//! 2. No walreceiver that was requested earlier is still being started. Two probes of new connections show that the
-//!    postmaster has handled all earlier requests, and `/proc` shows what it has forked, even processes without a title.
+//! 1. The startup process has read the empty `primary_conninfo`. It gets SIGHUP directly, and must then
+//!    confirm a pause of replay *twice*. It handles signals before each confirmation, and the second
+//!    confirmation begins after the signal has arrived.
+//! 2. No walreceiver that was requested earlier is still starting. Two connection probes show that the
+//!    postmaster has handled all earlier requests, and `/proc` shows every process that it has forked, even
+//!    those without a title yet.
 //!
 //! Tested by `tests/servers/seal.rs` (P8, P9, P13).
 
@@ -22,6 +23,7 @@ use crate::command::waldump::{WalReadError, WalReader};
 use crate::deadline::Deadline;
 use crate::layout::Layout;
 use crate::procfs;
+use crate::promote::in_recovery;
 use crate::rejecting_standby::end_after;
 use crate::reload;
 use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
@@ -30,16 +32,16 @@ use crate::session::{Session, SqlError, column, lsn_column};
 use crate::settings::{Settings, SettingsError};
 use crate::stall::{Sample, StallDetector, poll_interval};
 
-/// Time without progress after which client sessions are ended, because they may block replay.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// How long a healthy server may take to react. If replay makes no progress for this long, client sessions
+/// are terminated, because they may be blocking it.
+const REACTION_TIME: Duration = Duration::from_millis(100);
 
-/// How long to wait until all WAL is replayed. After that, its end is read from the files: other members wait for the
-/// answer, and the replay of a long backlog takes minutes.
-const BACKLOG: Duration = Duration::from_millis(150);
-/// How long the reader of a backlog may do nothing.
-const READ: Duration = Duration::from_secs(120);
+/// How long to wait for replay to finish. After that, the end of WAL is read from the files, because the
+/// election waits for the answer, and replaying a long backlog takes minutes.
+const MAX_REPLAY_WAIT: Duration = Duration::from_millis(150);
+/// How long `pg_waldump` may make no progress while it reads a backlog.
+const BACKLOG_READ_PATIENCE: Duration = Duration::from_secs(120);
 
-/// Why a seal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
     #[error("cannot write the empty upstream")]
@@ -52,31 +54,31 @@ pub enum SealError {
     Read(#[from] WalReadError),
     #[error("cannot read the replay timeline")]
     Identify(#[from] ReplicationConnectionError),
-    /// The stream does not stop, or the startup process does not react. Stop PostgreSQL in immediate mode and start it
-    /// again without an upstream.
-    #[error("the stream did not stop within {bound:?}: {what}")]
-    Stuck { bound: Duration, what: &'static str },
+    /// The stream does not stop, or the startup process does not react. The caller must stop PostgreSQL in
+    /// immediate mode and start it again without an upstream.
+    #[error("the stream did not stop within {timeout:?}: {what}")]
+    Stuck { timeout: Duration, what: &'static str },
     #[error("the end of the WAL was not reached, and nothing was replayed for {patience:?}: {what}")]
     NotAtEnd { patience: Duration, what: String },
     #[error("the server is not in recovery")]
     NotInRecovery,
 }
 
-/// Stops the stream: writes an empty `primary_conninfo`, reloads, and ends the walreceiver. Repeats this until the
-/// proof in the documentation of this module is complete.
+/// Stops the stream: writes an empty `primary_conninfo`, reloads, and ends the walreceiver. Repeats this
+/// until the proof in the documentation of this module is complete.
 ///
-/// `settings` must have no upstream. This can be repeated.
+/// Any upstream in `settings` is ignored. The call can be repeated.
 pub async fn stop_receiving(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), SealError> {
     let sealed = Settings { protocol: settings.protocol.sealed(), ..settings.clone() };
     let cluster_name = &sealed.protocol.cluster_name;
     let (written, recovers, found) = tokio::join!(
         sealed.write_protocol(layout),
-        session.value::<bool>("read whether the server is in recovery", "SELECT pg_is_in_recovery()", &[]),
+        in_recovery(session),
         list_processes(layout, session, cluster_name),
     );
     written?;
@@ -84,25 +86,27 @@ pub async fn stop_receiving(
         return Err(SealError::NotInRecovery);
     }
     let mut found = found?;
-    // The deadline starts after the settings are written, because a slow disk could use it up with that write.
-    let (deadline, patience) = (Deadline::after(bound), Deadline::after(PATIENCE.min(bound)));
+    // Start the deadline only now, because on a slow disk, writing the settings could use up the whole
+    // timeout.
+    let (deadline, patience) = (Deadline::after(timeout), Deadline::after(REACTION_TIME.min(timeout)));
     let mut what = "the startup process did not confirm";
     loop {
         if deadline.passed() {
-            return Err(SealError::Stuck { bound, what });
+            return Err(SealError::Stuck { timeout, what });
         }
-        // Signal the startup process first, so that it does not request another walreceiver when this one ends.
+        // Signal the startup process first, so that it does not request another walreceiver when this one
+        // ends.
         if let Some(startup) = found.startup {
             signal(startup, Signal::HUP).map_err(SealError::Processes)?;
         }
         terminate(&found.receivers)?;
-        // The postmaster reads the file, too, because it passes the values that it has read on to new processes.
+        // Reload the postmaster too, because new processes inherit its settings.
         let (requested, confirmed) =
             tokio::join!(reload::request_reload(session), confirm_pause_twice(session, deadline));
         requested?;
         if found.startup.is_some() && confirmed? {
             what = "a walreceiver is left";
-            if has_no_receiver(layout, session, cluster_name, deadline).await? {
+            if requested_receivers_are_gone(layout, session, cluster_name, deadline).await? {
                 return Ok(());
             }
         } else if patience.passed() {
@@ -114,42 +118,43 @@ pub async fn stop_receiving(
     }
 }
 
-/// Whether no walreceiver is left of those that were requested up to now. Waits until the postmaster has handled these
-/// requests, and ends processes without a title, because one of them may be a walreceiver; the others are clients that
-/// still authenticate. Processes that are forked later do not matter, so that clients cannot delay a seal by connecting
-/// again and again.
-async fn has_no_receiver(
+/// Whether all walreceivers that were requested so far are gone. Waits until the postmaster has handled these
+/// requests, and terminates its children without a title, because one of them may be a walreceiver. The rest
+/// of them are clients that are still authenticating. Processes that are forked later are ignored, so that
+/// reconnecting clients cannot delay a seal.
+async fn requested_receivers_are_gone(
     layout: &Layout,
     session: &Session,
     cluster_name: &str,
     deadline: Deadline,
 ) -> Result<bool, SealError> {
-    // If a process had to be ended, check again: the postmaster may have started the last requested walreceiver only
-    // after that.
+    // If a process had to be terminated, check once more, because the postmaster may have waited for its exit
+    // before starting the last requested walreceiver.
     for _ in 0..2 {
-        if !has_processed_requests(layout, deadline.remaining().max(PATIENCE)).await {
+        if !has_processed_requests(layout, deadline.remaining().max(REACTION_TIME)).await {
             return Ok(false);
         }
         let mut found = list_processes(layout, session, cluster_name).await?;
-        let mut nameless = std::mem::take(&mut found.nameless);
-        let nobody_had_to_go = nameless.is_empty();
-        terminate(&nameless)?;
-        while !nameless.is_empty() {
+        let mut untitled = std::mem::take(&mut found.untitled);
+        let none_terminated = untitled.is_empty();
+        terminate(&untitled)?;
+        while !untitled.is_empty() {
             if deadline.passed() {
                 return Ok(false);
             }
             deadline.sleep(Duration::from_millis(1)).await;
             found = list_processes(layout, session, cluster_name).await?;
-            nameless.retain(|pid| found.nameless.contains(pid));
+            untitled.retain(|pid| found.untitled.contains(pid));
         }
-        if nobody_had_to_go || !found.receivers.is_empty() {
+        if none_terminated || !found.receivers.is_empty() {
             return Ok(found.receivers.is_empty());
         }
     }
     Ok(true)
 }
 
-/// Whether no walreceiver runs, according to PostgreSQL and to `/proc`. Check this again for as long as the seal holds.
+/// Whether no walreceiver runs, according to PostgreSQL and to `/proc`. Check this again for as long as the
+/// seal holds.
 pub async fn has_no_walreceiver(
     layout: &Layout,
     session: &Session,
@@ -158,8 +163,8 @@ pub async fn has_no_walreceiver(
     Ok(list_processes(layout, session, cluster_name).await?.receivers.is_empty())
 }
 
-/// Finds the end of local WAL on a sealed standby (§4 steps 3c and 3d), even if it is not replayed yet. Fails if the
-/// end is not found and nothing is replayed for `patience`.
+/// Finds the end of local WAL on a sealed standby (§4 steps 3c and 3d), even if it is not replayed yet. Fails
+/// if the end is not found and nothing is replayed for `patience`.
 ///
 /// The caller must have stopped the stream, and must make its promise durable before it reports the end.
 pub async fn find_end_of_wal(
@@ -171,9 +176,9 @@ pub async fn find_end_of_wal(
     patience: Duration,
 ) -> Result<Position, SealError> {
     let began = Instant::now();
-    let (mut looked_at, mut detector) = (began, StallDetector::default());
+    let (mut sampled_at, mut detector) = (began, StallDetector::default());
     let mut last = None;
-    let mut opponents = Deadline::after(PATIENCE);
+    let mut end_sessions_at = Deadline::after(REACTION_TIME);
     loop {
         let deadline = Deadline::after(patience);
         let seen = read_wal_state(layout, session, connection, cluster_name, deadline).await?;
@@ -187,12 +192,13 @@ pub async fn find_end_of_wal(
         if let (None, Some(replayed)) = (&what, seen.replayed) {
             let position = Position { timeline: seen.timeline, lsn: replayed };
             match find_unreplayed(reader, position, seen.received, deadline).await? {
-                Some(Unreplayed::Record(_)) if began.elapsed() >= BACKLOG => {
+                Some(Unreplayed::Record(_)) if began.elapsed() >= MAX_REPLAY_WAIT => {
                     return end_of_backlog(reader, position, seen.received).await;
                 }
                 left => what = left.map(|left| left.to_string()),
             }
-            // Step 3d: nothing has changed during this check, and there is no stream.
+            // This is the end only if replay has not moved during the check and there is still no stream
+            // (§4 step 3d).
             if what.is_none() {
                 let again = read_wal_state(layout, session, connection, cluster_name, deadline).await?;
                 if again.replayed == Some(replayed) && again.timeline == seen.timeline && !again.streams {
@@ -202,28 +208,28 @@ pub async fn find_end_of_wal(
         }
         let replayed = seen.replayed.map_or(0, |replayed| replayed.0);
         let (sample, now) = (Sample { position: Some(replayed), patience }, Instant::now());
-        if detector.remaining_patience(sample, now - std::mem::replace(&mut looked_at, now)).is_zero() {
+        if detector.remaining_patience(sample, now - std::mem::replace(&mut sampled_at, now)).is_zero() {
             let what = what.unwrap_or_else(|| "replay has not begun, or goes on".to_owned());
             return Err(SealError::NotAtEnd { patience, what });
         }
         if seen.replayed != last {
             last = seen.replayed;
-            opponents = Deadline::after(PATIENCE);
-        } else if opponents.passed() {
+            end_sessions_at = Deadline::after(REACTION_TIME);
+        } else if end_sessions_at.passed() {
             end_sessions(session).await?;
-            opponents = Deadline::after(PATIENCE);
+            end_sessions_at = Deadline::after(REACTION_TIME);
         }
         // The startup process may sleep although there is unread WAL (P8). The signal for a reload wakes it.
         if let Some(startup) = list_processes(layout, session, cluster_name).await?.startup {
             signal(startup, Signal::HUP).map_err(SealError::Processes)?;
         }
-        // Each round runs a program, which slows the replay down.
+        // Each iteration runs `pg_waldump`, which slows replay down, so poll less often over time.
         tokio::time::sleep(poll_interval(began.elapsed(), Duration::from_millis(5))).await;
     }
 }
 
-/// Finds the end of WAL in the files, when much of it is not replayed yet. The stream has stopped, so nobody writes to
-/// them.
+/// Reads the end of WAL from the files when much of it is not replayed yet. The files no longer change,
+/// because the stream has stopped.
 async fn end_of_backlog(
     reader: &WalReader,
     replayed: Position,
@@ -232,11 +238,11 @@ async fn end_of_backlog(
     // The last received WAL is on the replayed timeline, unless there are files of a later one.
     let later = reader.later_timelines(replayed).map_err(SealError::Processes)?;
     if let Some(lsn) = received.filter(|received| *received > replayed.lsn && later.is_empty())
-        && let Some(end) = reader.end_near(Position { lsn, ..replayed }, READ).await?
+        && let Some(end) = reader.end_near(Position { lsn, ..replayed }, BACKLOG_READ_PATIENCE).await?
     {
         return Ok(Position { lsn: end.max(replayed.lsn), ..replayed });
     }
-    Ok(end_after(reader, replayed, READ).await?)
+    Ok(end_after(reader, replayed, BACKLOG_READ_PATIENCE).await?)
 }
 
 /// WAL that is not replayed yet.
@@ -265,13 +271,13 @@ async fn find_unreplayed(
     received: Option<Lsn>,
     deadline: Deadline,
 ) -> Result<Option<Unreplayed>, SealError> {
-    let bound = deadline.remaining().max(Duration::from_millis(500));
-    if let Some(record) = reader.record_at_or_after(position, bound).await? {
+    let timeout = deadline.remaining().max(Duration::from_millis(500));
+    if let Some(record) = reader.record_at_or_after(position, timeout).await? {
         return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..position })));
     }
     for timeline in reader.later_timelines(position).map_err(SealError::Processes)? {
         let later = Position { timeline, lsn: position.lsn };
-        if let Some(record) = reader.record_at_or_after(later, bound).await? {
+        if let Some(record) = reader.record_at_or_after(later, timeout).await? {
             return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..later })));
         }
     }
@@ -308,9 +314,9 @@ async fn read_wal_state(
 SELECT pg_last_wal_receive_lsn()::text, pg_last_wal_replay_lsn()::text,
        CASE WHEN pg_is_in_recovery() THEN pg_get_wal_replay_pause_state() END,
        current_setting('primary_conninfo') <> ''";
-    let (row, identity, silent) = tokio::try_join!(
+    let (row, identity, no_walreceiver) = tokio::try_join!(
         async { Ok(session.row(WHAT, QUERY, &[]).await?) },
-        async { Ok(connection.identify_system(deadline.remaining().max(PATIENCE)).await?) },
+        async { Ok(connection.identify_system(deadline.remaining().max(REACTION_TIME)).await?) },
         has_no_walreceiver(layout, session, cluster_name),
     )?;
     let pause: Option<String> = column(WHAT, &row, 2)?;
@@ -320,12 +326,12 @@ SELECT pg_last_wal_receive_lsn()::text, pg_last_wal_replay_lsn()::text,
         received: lsn_column(WHAT, &row, 0)?,
         replayed: lsn_column(WHAT, &row, 1)?,
         paused: pause != "not paused",
-        streams: column(WHAT, &row, 3)? || !silent,
+        streams: column(WHAT, &row, 3)? || !no_walreceiver,
     })
 }
 
-/// Proves that the startup process has handled the signal that it got before: it must confirm a pause of replay twice.
-/// False if it does not react. Resumes replay afterwards.
+/// Proves that the startup process has handled the signal that it got before: it must confirm a pause of
+/// replay twice. False if it does not react. Resumes replay afterwards.
 async fn confirm_pause_twice(session: &Session, deadline: Deadline) -> Result<bool, SealError> {
     let confirmed = confirm_pause(session, deadline).await? && confirm_pause(session, deadline).await?;
     resume_replay(session).await?;
@@ -336,7 +342,7 @@ async fn confirm_pause(session: &Session, deadline: Deadline) -> Result<bool, Se
     const WHAT: &str = "ask the startup process to confirm";
     // Resume first, because an earlier pause proves nothing.
     session.batch(WHAT, "SELECT pg_wal_replay_resume(); SELECT pg_wal_replay_pause()").await?;
-    let round = Deadline::after(PATIENCE.min(deadline.remaining()));
+    let round = Deadline::after(REACTION_TIME.min(deadline.remaining()));
     loop {
         let state: String = session.value(WHAT, "SELECT pg_get_wal_replay_pause_state()", &[]).await?;
         if state == "paused" {
@@ -354,21 +360,21 @@ async fn resume_replay(session: &Session) -> Result<(), SealError> {
     Ok(())
 }
 
-struct Processes {
+struct RecoveryProcesses {
     startup: Option<i32>,
     receivers: Vec<i32>,
     /// Children of the postmaster without a process title.
-    nameless: Vec<i32>,
+    untitled: Vec<i32>,
 }
 
 async fn list_processes(
     layout: &Layout,
     session: &Session,
     cluster_name: &str,
-) -> Result<Processes, SealError> {
+) -> Result<RecoveryProcesses, SealError> {
     const WHAT: &str = "list the server's processes";
-    // This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much longer to
-    // plan.
+    // This reads the function behind `pg_stat_activity`, because the view also looks up names and takes much
+    // longer to plan.
     const QUERY: &str = "SELECT pid, backend_type FROM pg_stat_get_activity(NULL)";
     let missing = || SealError::Processes(std::io::ErrorKind::NotFound.into());
     let postmaster = postmaster_pid(layout).ok_or_else(missing)?;
@@ -390,8 +396,8 @@ async fn list_processes(
     }
     let unlisted = children.iter().filter(|c| c.looks_like_walreceiver() && !listed.contains(&c.pid));
     receivers.extend(unlisted.map(|c| c.pid));
-    let nameless = children.iter().filter(|c| c.title.is_none() && !listed.contains(&c.pid)).map(|c| c.pid);
-    Ok(Processes { startup, receivers, nameless: nameless.collect() })
+    let untitled = children.iter().filter(|c| c.title.is_none() && !listed.contains(&c.pid)).map(|c| c.pid);
+    Ok(RecoveryProcesses { startup, receivers, untitled: untitled.collect() })
 }
 
 /// Sends SIGTERM. A SIGKILL would make PostgreSQL restart all its processes.

@@ -1,7 +1,8 @@
-//! Starts and stops a server, and removes what an earlier one has left.
+//! Builds the command that starts a server, removes the files that an earlier server has left, and signals
+//! server processes.
 //!
-//! In pods, the supervisor runs the command that this module builds. A data directory in which a rewind has not ended
-//! must not be started (P22). Tested by `tests/servers/lifecycle.rs`.
+//! In pods, the supervisor runs that command. A data directory with an unfinished rewind must not be started
+//! (P22). Tested by `tests/servers/lifecycle.rs`.
 
 mod connection_probe;
 mod prober;
@@ -31,21 +32,16 @@ pub struct StartCommand {
     pub args: Vec<OsString>,
 }
 
-/// Why a server cannot be started or signalled.
+/// Why a server cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     #[error("there is no data directory")]
     NoData,
-    /// A rewind of the data directory has begun and not ended (P22).
     #[error("a rewind of the data directory did not end")]
     Dirty,
     /// Stale files could not be removed, or modes not restored.
     #[error("cannot prepare the data directory")]
     Prepare(#[from] DurableError),
-    #[error("there is no postmaster.pid that names a process")]
-    NoPostmaster,
-    #[error("cannot signal the server")]
-    Signal(#[source] std::io::Error),
 }
 
 impl StartCommand {
@@ -62,24 +58,15 @@ impl StartCommand {
         Ok(Self { program, args })
     }
 
-    /// The environment of the server. This process must have the variables of the container.
+    /// The server's environment, which is derived from that of the calling process.
     pub fn environment(&self) -> Vec<(OsString, OsString)> {
         environment::server_environment(std::env::vars_os(), &self.program)
     }
-
-    /// Starts the server as a child of this process. Only tests use this; in pods, the supervisor starts it.
-    pub fn spawn(&self) -> std::io::Result<tokio::process::Child> {
-        tokio::process::Command::new(&self.program)
-            .args(&self.args)
-            .env_clear()
-            .envs(self.environment())
-            .stdin(std::process::Stdio::null())
-            .spawn()
-    }
 }
 
-/// Removes the lock files of an earlier server, whose process ids may belong to other processes now, and restores
-/// modes. The caller must hold the volume's lock and know that no process of the earlier server is left.
+/// Removes the lock files of an earlier server, whose process ids may belong to other processes now, and
+/// restores modes. The caller must hold the volume's lock and know that no process of the earlier server is
+/// left.
 pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
     layout.prepare()?;
     durable::remove(&layout.data().join("postmaster.pid"))?;
@@ -90,44 +77,19 @@ pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// PostgreSQL's modes of a stop. Fencing uses none of them: it kills every process (§5).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StopMode {
-    /// Ends sessions, writes a checkpoint and waits for walsenders.
-    Fast,
-    /// Ends at once. The next start needs crash recovery.
-    Immediate,
-}
-
-impl StopMode {
-    /// The signal to the postmaster.
-    pub fn signal(self) -> Signal {
-        match self {
-            Self::Fast => Signal::INT,
-            Self::Immediate => Signal::QUIT,
-        }
-    }
-}
-
 /// The process id in `postmaster.pid`; `None` if there is no such file or it is unreadable.
 pub fn postmaster_pid(layout: &Layout) -> Option<i32> {
     let text = std::fs::read_to_string(layout.data().join("postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok().filter(|pid| *pid > 1)
 }
 
-/// The process id of the checkpointer, which writes the checkpoint and the statistics of a shutdown.
+/// The process id of the checkpointer, which writes the last checkpoint and the statistics during a shutdown.
 pub async fn checkpointer_pid(session: &Session) -> Result<i32, SqlError> {
     const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
     session.value("find the checkpointer", QUERY, &[]).await
 }
 
-/// Sends the running server the signal to stop.
-pub fn stop(layout: &Layout, mode: StopMode) -> Result<(), ServerError> {
-    let pid = postmaster_pid(layout).ok_or(ServerError::NoPostmaster)?;
-    signal(pid, mode.signal()).map_err(ServerError::Signal)
-}
-
-/// Sends a signal. It is no error if the process has ended.
+/// Sends a signal. A process that has already exited is not an error.
 pub(crate) fn signal(pid: i32, signal: Signal) -> std::io::Result<()> {
     let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };
     match kill_process(pid, signal) {

@@ -1,9 +1,10 @@
 //! The agent's own SQL sessions over the Unix socket.
 //!
-//! The agent logs in as the superuser by peer authentication. `search_path` has only the catalog, so that no object of
-//! a user is called. Every statement has a timeout on both sides. `synchronous_commit` is `local`, because nobody
-//! relies on what the agent writes. Statements stay out of the log and of `pg_stat_statements`, since some have
-//! verifiers of passwords. Tested by `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
+//! The agent logs in as the superuser by peer authentication. `search_path` contains only the catalog, so
+//! that users' objects cannot shadow it. Every statement has a timeout on the client and on the server.
+//! `synchronous_commit` is `local`, because the agent's writes must not wait for standbys. Statements stay
+//! out of the log and of `pg_stat_statements`, since some contain password verifiers. Tested by
+//! `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,17 +24,17 @@ use crate::steps::{self, StepKind};
 /// The agent's application name. It must never count in `synchronous_standby_names`.
 pub const APPLICATION_NAME: &str = "matriarch";
 
-/// The longest wait for a lock in databases that users work on.
-const LOCK: Duration = Duration::from_secs(2);
+/// Limits the wait for users' locks in their databases.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why there is no session. Each variant is a different fact about the server.
+/// Why a session could not be opened. Callers infer the state of the server from the variant.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nobody listens on the socket: the server does not run, or does not listen yet or any more.
+    /// No process listens on the socket: the server is down, or is at the very start or end of its run.
     #[error("nobody listens on the socket")]
     Refused(#[source] io::Error),
-    /// The server runs but does not accept connections, because it is starting, recovering or stopping (SQLSTATE
-    /// 57P03).
+    /// The server runs but does not accept connections, because it is starting, recovering or stopping
+    /// (SQLSTATE 57P03).
     #[error("the server does not accept connections yet or any more: {0}")]
     Starting(String),
     /// No answer in time. This proves nothing about the server.
@@ -53,8 +54,8 @@ pub enum SqlError {
         #[source]
         source: tokio_postgres::Error,
     },
-    #[error("cannot {what} within {bound:?}")]
-    Timeout { what: &'static str, bound: Duration },
+    #[error("cannot {what} within {timeout:?}")]
+    Timeout { what: &'static str, timeout: Duration },
     #[error("unexpected answer to {what}: {value:?}")]
     Answer { what: &'static str, value: String },
 }
@@ -74,14 +75,14 @@ impl SqlError {
 pub struct Session {
     client: Client,
     driver: JoinHandle<()>,
-    bound: Duration,
-    /// The number of statements that have failed, that have no answer yet, or whose caller has stopped waiting.
-    doubtful: AtomicUsize,
-    /// The queries so far. Those that were repeated have a prepared statement.
+    timeout: Duration,
+    /// The number of statements that have failed, that have no answer yet, or whose caller has stopped
+    /// waiting.
+    unconfirmed: AtomicUsize,
+    /// Every query that this session has run, with its prepared statement once it has one.
     statements: Mutex<HashMap<&'static str, Option<Statement>>>,
 }
 
-/// Settings in which sessions differ.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionOptions<'a> {
     pub(crate) database: &'a str,
@@ -104,43 +105,40 @@ impl Default for SessionOptions<'_> {
 }
 
 impl Session {
-    /// Connects to the member's own server. `bound` is the timeout of the connection and of each later statement.
-    pub async fn open(layout: &Layout, bound: Duration) -> Result<Self, ConnectError> {
-        Self::open_with(
-            layout,
-            bound,
-            SessionOptions { statement_timeout: bound, ..SessionOptions::default() },
-        )
-        .await
+    /// Connects to the member's own server. `timeout` is the timeout of the connection and of each later
+    /// statement.
+    pub async fn open(layout: &Layout, timeout: Duration) -> Result<Self, ConnectError> {
+        let options = SessionOptions { statement_timeout: timeout, ..SessionOptions::default() };
+        Self::open_with(layout, timeout, options).await
     }
 
-    /// As [`Session::open`], for a database that users work on, too. It waits only briefly for their locks, and ignores
-    /// timeouts that they have set.
+    /// As [`Session::open`], for a database that users also work in. The session waits only briefly for their
+    /// locks, and ignores timeouts that they have configured.
     pub async fn open_database(
         layout: &Layout,
         database: &str,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<Self, ConnectError> {
-        // PostgreSQL 15 and 16 do not know this parameter and would refuse a session that sets it.
-        const LIFT: &str =
+        // PostgreSQL 15 and 16 lack `transaction_timeout` and would reject it as a startup option.
+        const DISABLE_TRANSACTION_TIMEOUT: &str =
             "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
         let options = SessionOptions {
             database,
-            statement_timeout: bound,
-            lock_timeout: LOCK,
+            statement_timeout: timeout,
+            lock_timeout: LOCK_TIMEOUT,
             ..SessionOptions::default()
         };
-        let session = Self::open_with(layout, bound, options).await?;
-        match session.rows("switch transaction_timeout off", LIFT, &[]).await {
+        let session = Self::open_with(layout, timeout, options).await?;
+        match session.rows("switch transaction_timeout off", DISABLE_TRANSACTION_TIMEOUT, &[]).await {
             Ok(_) => Ok(session),
-            Err(SqlError::Failed { source, .. }) => Err(classify(source, bound)),
-            Err(_) => Err(ConnectError::Timeout(bound)),
+            Err(SqlError::Failed { source, .. }) => Err(classify_connect_error(source, timeout)),
+            Err(_) => Err(ConnectError::Timeout(timeout)),
         }
     }
 
     pub(crate) async fn open_with(
         layout: &Layout,
-        bound: Duration,
+        timeout: Duration,
         options: SessionOptions<'_>,
     ) -> Result<Self, ConnectError> {
         let mut config = Config::new();
@@ -150,7 +148,7 @@ impl Session {
             .user(SUPERUSER)
             .dbname(options.database)
             .application_name(APPLICATION_NAME)
-            .connect_timeout(bound)
+            .connect_timeout(timeout)
             // Without `pg_temp` at the end, PostgreSQL searches temporary tables and types first.
             .options(format!(
                 "-c search_path=pg_catalog,pg_temp -c statement_timeout={} -c synchronous_commit={} \
@@ -163,38 +161,32 @@ impl Session {
                 options.synchronous_commit,
                 options.lock_timeout.as_millis(),
             ));
-        let connected = tokio::time::timeout(bound, config.connect(NoTls))
+        let connected = tokio::time::timeout(timeout, config.connect(NoTls))
             .await
-            .map_err(|_| ConnectError::Timeout(bound))?;
-        let (client, connection) = connected.map_err(|error| classify(error, bound))?;
+            .map_err(|_| ConnectError::Timeout(timeout))?;
+        let (client, connection) = connected.map_err(|error| classify_connect_error(error, timeout))?;
         let driver = tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "session ended");
             }
         });
-        Ok(Self { client, driver, bound, doubtful: AtomicUsize::new(0), statements: Mutex::default() })
+        Ok(Self { client, driver, timeout, unconfirmed: AtomicUsize::new(0), statements: Mutex::default() })
     }
 
-    /// Whether the connection has ended.
     pub fn is_closed(&self) -> bool {
         self.client.is_closed()
     }
 
-    /// Whether the session can be reused: it is open, and every statement has succeeded. A statement whose caller has
-    /// stopped waiting may still run and would block the next one.
+    /// Whether the session can be reused: it is open, and every statement has succeeded. A statement whose
+    /// caller has stopped waiting may still run and would block the next one.
     pub fn is_reusable(&self) -> bool {
-        !self.is_closed() && self.doubtful.load(Ordering::Acquire) == 0
-    }
-
-    /// The timeout of each statement.
-    pub fn bound(&self) -> Duration {
-        self.bound
+        !self.is_closed() && self.unconfirmed.load(Ordering::Acquire) == 0
     }
 
     /// Changes the timeout of later statements.
     #[must_use]
-    pub fn with_bound(mut self, bound: Duration) -> Self {
-        self.bound = bound;
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -210,7 +202,7 @@ impl Session {
                 None => self.client.query_typed(sql, &[]).await,
             }
         };
-        self.run_bounded(what, answer).await
+        self.run_with_timeout(what, answer).await
     }
 
     pub async fn row(
@@ -225,11 +217,11 @@ impl Session {
                 None => self.client.query_typed_one(sql, &[]).await,
             }
         };
-        self.run_bounded(what, answer).await
+        self.run_with_timeout(what, answer).await
     }
 
-    /// Returns a prepared statement for a query that is repeated, because PostgreSQL then plans it only once. The first
-    /// time, a query without parameters is not prepared, which saves a round trip.
+    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. On its first
+    /// use, a query is prepared only if `at_once` is set; skipping that saves a round trip.
     async fn prepared(
         &self,
         sql: &'static str,
@@ -259,50 +251,52 @@ impl Session {
         column(what, &self.row(what, sql, parameters).await?, 0)
     }
 
-    /// Runs statements without parameters, such as DDL. Quote their names and literals with [`crate::quoting`].
+    /// Runs statements without parameters, such as DDL. Quote their names and literals with
+    /// [`crate::quoting`].
     pub async fn batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
-        self.run_bounded(what, self.client.batch_execute(sql)).await
+        self.run_with_timeout(what, self.client.batch_execute(sql)).await
     }
 
-    /// As [`Session::batch`], for statements with the verifier of a password. Members of `pg_monitor` could read it in
-    /// `pg_stat_activity`, so this session no longer shows its statements there.
+    /// As [`Session::batch`], for statements that contain a password verifier. Turns `track_activities` off
+    /// for the rest of the session, because members of `pg_monitor` could read the verifier in
+    /// `pg_stat_activity`.
     pub async fn secret_batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
         self.batch("hide the next statement", "SET track_activities = off").await?;
         self.batch(what, sql).await
     }
 
-    async fn run_bounded<T>(
+    async fn run_with_timeout<T>(
         &self,
         what: &'static str,
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, SqlError> {
         // If this future is dropped, the statement stays counted.
-        self.doubtful.fetch_add(1, Ordering::AcqRel);
-        match tokio::time::timeout(self.bound, work).await {
+        self.unconfirmed.fetch_add(1, Ordering::AcqRel);
+        match tokio::time::timeout(self.timeout, work).await {
             Ok(Ok(value)) => {
-                self.doubtful.fetch_sub(1, Ordering::AcqRel);
+                self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
                 steps::report(StepKind::Statement, || what.to_owned());
                 Ok(value)
             }
             Ok(Err(source)) => Err(SqlError::Failed { what, source }),
-            Err(_) => Err(SqlError::Timeout { what, bound: self.bound }),
+            Err(_) => Err(SqlError::Timeout { what, timeout: self.timeout }),
         }
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // The driver task ends the connection once the client is dropped. If an answer is outstanding, it would wait
-        // for that, perhaps for ever, so it is aborted after a second.
-        let farewell = self.driver.abort_handle();
+        // The driver task closes the connection once the client is dropped. It would first wait for
+        // outstanding answers, perhaps forever, so abort it after a second.
+        let driver = self.driver.abort_handle();
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if !self.driver.is_finished() => {
                 runtime.spawn(async move {
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    farewell.abort();
+                    driver.abort();
                 });
             }
-            _ => farewell.abort(),
+            _ => driver.abort(),
         }
     }
 }
@@ -314,13 +308,13 @@ where
     row.try_get(index).map_err(|source| SqlError::Failed { what, source })
 }
 
-/// Parses a position in text form. `None` for NULL.
+/// Parses an LSN from a text column. `None` for NULL.
 pub(crate) fn lsn_column(what: &'static str, row: &Row, index: usize) -> Result<Option<ha::Lsn>, SqlError> {
     let text: Option<String> = column(what, row, index)?;
     text.map(|t| t.parse().map_err(|_| SqlError::Answer { what, value: t })).transpose()
 }
 
-pub(crate) fn classify(error: tokio_postgres::Error, bound: Duration) -> ConnectError {
+pub(crate) fn classify_connect_error(error: tokio_postgres::Error, timeout: Duration) -> ConnectError {
     if let Some(db) = error.as_db_error() {
         if *db.code() == SqlState::CANNOT_CONNECT_NOW {
             return ConnectError::Starting(db.message().to_owned());
@@ -334,7 +328,7 @@ pub(crate) fn classify(error: tokio_postgres::Error, bound: Duration) -> Connect
                 io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                     return ConnectError::Refused(io::Error::new(io.kind(), io.to_string()));
                 }
-                io::ErrorKind::TimedOut => return ConnectError::Timeout(bound),
+                io::ErrorKind::TimedOut => return ConnectError::Timeout(timeout),
                 _ => {}
             }
         }

@@ -1,8 +1,8 @@
 //! Renders PostgreSQL's configuration files.
 //!
-//! The parameters of users go to `postgresql.conf`, those of the protocol to `postgresql.auto.conf`, which PostgreSQL
-//! reads last, so that they win (§2). No value can end its line, and no user can set a parameter on which the protocol
-//! relies. Tested by `tests/servers/settings.rs`, too.
+//! Users' parameters go to `postgresql.conf`. The protocol's parameters go to `postgresql.auto.conf`, which
+//! PostgreSQL reads last, so that they take precedence (§2). No value can inject another line, and users
+//! cannot set a parameter that the protocol relies on. Tested by `tests/servers/settings.rs`, too.
 
 mod hba;
 mod initdb_choices;
@@ -24,7 +24,7 @@ pub use hba::{
     GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, OS_USER, Reference, SUPERUSER,
 };
 pub use protocol::{Archive, Protocol, ServerTls, WalLevel, floors};
-pub use refused::{MINIMUMS, REFUSED, REFUSED_PREFIXES, Refusal, STANDBY_FLOORS, refused};
+pub use refused::{ParameterRefusal, refused};
 pub use standby_names::{NOBODY, UnknownNames, render_names};
 pub use user::{UserParameters, UserParametersError};
 pub use wal_retention::WalRetention;
@@ -32,7 +32,6 @@ pub use wal_retention::WalRetention;
 /// A key or value that is not allowed in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
-    /// Parameter names are `[a-z0-9_.]+`.
     #[error("{0:?} is not the name of a parameter: only a-z, 0-9, _ and . may occur")]
     Key(String),
     #[error("the value of {0} contains a line break or another control character")]
@@ -59,7 +58,6 @@ pub(crate) fn check_key(key: &str) -> Result<(), SettingError> {
     Ok(())
 }
 
-/// Why the configuration files could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("cannot render the settings")]
@@ -79,8 +77,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Writes the files that have changed. True if there were any. Call this before every reload, and before every
-    /// start, because a rewind or a clone has copied the files of the upstream.
+    /// Writes the files that have changed. True if there were any. Call this before every reload, and before
+    /// every start, because a rewind or a clone has copied the files of the upstream.
     pub async fn write(&self, layout: &Layout) -> Result<bool, SettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
@@ -94,9 +92,9 @@ impl Settings {
         write_files(layout, files.to_vec(), durable::write_if_changed).await
     }
 
-    /// Writes only the protocol's parameters, for a running server. True if they differed, because of a new value or of
-    /// somebody's `ALTER SYSTEM` (P15). Does not flush the file, because [`Settings::write`] writes it again before
-    /// every start (decision 15).
+    /// Writes only the protocol's parameters, for a running server. True if the file differed, because of a
+    /// new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because [`Settings::write`]
+    /// writes it again before every start (decision 15).
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, SettingsError> {
         let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await
@@ -104,12 +102,8 @@ impl Settings {
 
     /// Writes only `pg_hba.conf` and `pg_ident.conf`. Like [`Settings::write_protocol`], it does not flush.
     pub async fn write_hba(&self, layout: &Layout) -> Result<bool, SettingsError> {
-        write_files(
-            layout,
-            vec![("pg_ident.conf", self.hba.render_ident()), ("pg_hba.conf", self.hba.render())],
-            durable::replace_if_changed,
-        )
-        .await
+        let files = vec![("pg_ident.conf", self.hba.render_ident()), ("pg_hba.conf", self.hba.render())];
+        write_files(layout, files, durable::replace_if_changed).await
     }
 }
 

@@ -1,8 +1,8 @@
-//! Waits for work that may take any time, until it is done or stalls.
+//! Waits for work of any duration, until it finishes or stalls.
 //!
-//! A fixed timeout would end healthy work on a large database or a slow disk. So the wait ends only when a position has
-//! not changed for a while. Time in which nobody took a sample does not count, because a machine that was suspended
-//! proves nothing about the work.
+//! A fixed timeout would abort healthy work on a large database or a slow disk. So the wait ends only when a
+//! progress counter has not changed for a while; that time is called the *patience*. A long gap between two
+//! samples counts as only two seconds, because the whole machine may have been suspended.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use tokio::time::Instant;
 use crate::process_work::ProcessWork;
 
 /// The longest time between two samples.
-const PERIOD: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of the work at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// Any number that changes while the work makes progress. `None` if that is unknown, which never counts as a stall.
+    /// Any number that changes while the work makes progress. `None` if that is unknown, which never counts
+    /// as a stall.
     pub position: Option<u64>,
-    /// How long the position may stay the same. Each part of the work may have another patience.
+    /// How long the position may stay the same. It can differ between phases of the work.
     pub patience: Duration,
 }
 
@@ -29,8 +30,8 @@ impl Sample {
     }
 
     /// For work without visible progress, which gets a fixed timeout.
-    pub fn fixed(bound: Duration) -> Self {
-        Self { position: Some(0), patience: bound }
+    pub fn fixed(timeout: Duration) -> Self {
+        Self { position: Some(0), patience: timeout }
     }
 
     /// For work without visible progress and without a timeout.
@@ -48,19 +49,19 @@ pub struct Stalled(pub Duration);
 #[derive(Debug, Default)]
 pub struct StallDetector {
     position: Option<u64>,
-    still: Duration,
+    unchanged_for: Duration,
 }
 
 impl StallDetector {
-    /// Adds a sample that was taken `after` the previous one. Returns the rest of the patience; zero means that the
-    /// work has stalled.
+    /// Adds a sample that was taken `after` the previous one. Returns the remaining patience; zero means that
+    /// the work has stalled.
     pub fn remaining_patience(&mut self, sample: Sample, after: Duration) -> Duration {
         if sample.position.is_none() || sample.position != self.position {
-            *self = Self { position: sample.position, still: Duration::ZERO };
+            *self = Self { position: sample.position, unchanged_for: Duration::ZERO };
         } else {
-            self.still += after.min(2 * PERIOD);
+            self.unchanged_for += after.min(2 * SAMPLE_INTERVAL);
         }
-        sample.patience.saturating_sub(self.still)
+        sample.patience.saturating_sub(self.unchanged_for)
     }
 }
 
@@ -71,25 +72,25 @@ pub async fn run_unless_stalled<T>(
 ) -> Result<T, Stalled> {
     let mut work = std::pin::pin!(work);
     let mut detector = StallDetector::default();
-    let mut looked_at = Instant::now();
+    let mut sampled_at = Instant::now();
     loop {
         let sample = sample();
         let now = Instant::now();
-        let left = detector.remaining_patience(sample, now - looked_at);
-        looked_at = now;
+        let left = detector.remaining_patience(sample, now - sampled_at);
+        sampled_at = now;
         if left.is_zero() {
             return Err(Stalled(sample.patience));
         }
-        if let Ok(done) = tokio::time::timeout(left.min(PERIOD), work.as_mut()).await {
+        if let Ok(done) = tokio::time::timeout(left.min(SAMPLE_INTERVAL), work.as_mut()).await {
             return Ok(done);
         }
     }
 }
 
-/// The time until the next check after a wait of `waited`: a hundredth of it, but at least `shortest`. So the checks do
-/// not slow the work down, and delay the result by one per cent at most.
+/// The polling interval after a wait of `waited`: a hundredth of that time, but at least `shortest`. Polling
+/// then barely slows the work down, and delays the result by at most one percent.
 pub fn poll_interval(waited: Duration, shortest: Duration) -> Duration {
-    (waited / 100).clamp(shortest, PERIOD.max(shortest))
+    (waited / 100).clamp(shortest, SAMPLE_INTERVAL.max(shortest))
 }
 
 #[cfg(test)]
@@ -117,18 +118,18 @@ mod tests {
     }
 
     #[test]
-    fn neither_an_unknown_position_nor_a_machine_that_stood_still_is_a_stall() {
+    fn neither_an_unknown_position_nor_a_suspended_machine_is_a_stall() {
         let mut detector = StallDetector::default();
         let unknown = Sample { position: None, ..at(0) };
         for _ in 0..100 {
             assert_eq!(detector.remaining_patience(unknown, 2 * SECOND), 3 * SECOND);
         }
         assert_eq!(detector.remaining_patience(at(1), SECOND), 3 * SECOND);
-        assert_eq!(detector.remaining_patience(at(1), 3600 * SECOND), SECOND, "nobody looked for an hour");
+        assert_eq!(detector.remaining_patience(at(1), 3600 * SECOND), SECOND, "no sample for an hour");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn work_that_moves_takes_as_long_as_it_takes_and_work_that_does_not_is_dropped() {
+    async fn slow_work_finishes_and_stalled_work_is_dropped() {
         let position = AtomicU64::new(0);
         let work = async {
             for _ in 0..3600 {

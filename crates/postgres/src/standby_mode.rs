@@ -1,8 +1,10 @@
-//! Decides whether the next start is as a standby or as a primary, and makes a running standby follow another upstream.
+//! Decides whether the next start is as a standby or as a primary, and makes a running standby follow another
+//! upstream.
 //!
-//! A member that may not lead must always have `standby.signal` (P24). A new upstream needs only a reload, after which
-//! PostgreSQL restarts the walreceiver. The caller must check that the upstream's boot and history are those in the
-//! record (I11). Tested by `tests/servers/lifecycle.rs` and `tests/servers/crash.rs`.
+//! A member that is not allowed to lead must always have `standby.signal` (P24). A new upstream needs only a
+//! reload, after which PostgreSQL restarts the walreceiver. The caller must check that the upstream's boot id
+//! and timeline history match the record (I11). Tested by `tests/servers/lifecycle.rs` and
+//! `tests/servers/crash.rs`.
 
 use std::time::Duration;
 
@@ -13,7 +15,6 @@ use crate::session::{Session, SqlError};
 use crate::settings::{Settings, SettingsError};
 use crate::tablespaces;
 
-/// Why the server does not follow the upstream.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     #[error("the settings name no upstream")]
@@ -26,12 +27,13 @@ pub enum FollowError {
     Resume(#[from] SqlError),
 }
 
-/// Durably marks the data directory to start as a standby. Call this before every start, unless the member may lead.
+/// Durably marks the data directory to start as a standby. Call this before every start, unless the member
+/// may lead.
 pub async fn prepare_standby_start(layout: &Layout) -> Result<(), DurableError> {
     let (path, data) = (layout.standby_signal(), layout.data());
     durable::run_file_work_in_order(&path.clone(), move || {
         durable::write_if_changed(&path, b"", 0o600)?;
-        // A leftover of a restore would end recovery at a target.
+        // A `recovery.signal` left over from a restore would end recovery at the restore target.
         let recovery = path.with_file_name("recovery.signal");
         durable::remove(&recovery)?;
         tablespaces::allow_below(&data)
@@ -45,14 +47,16 @@ pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> 
     durable::run_file_work_in_order(&path.clone(), move || {
         durable::remove(&path)?;
         durable::remove(&path.with_file_name("recovery.signal"))?;
-        // Crash recovery may have to create a tablespace again. The running server refuses new ones.
+        // Crash recovery may have to replay `CREATE TABLESPACE`. New tablespaces are refused again once the
+        // server runs.
         tablespaces::allow_below(&data)
     })
     .await
 }
 
-/// How long after its session has ended a statement may still take effect, because the server had read it already.
-const LATE: Duration = Duration::from_millis(100);
+/// How long after its session has ended a statement may still take effect, because the server had read it
+/// already.
+const LATE_STATEMENT_DELAY: Duration = Duration::from_millis(100);
 
 const RESUME: &str = "\
 SELECT pg_wal_replay_resume()
@@ -60,22 +64,22 @@ SELECT pg_wal_replay_resume()
 
 /// Makes a running standby stream from `settings.protocol.upstream`.
 ///
-/// Resumes replay, because a seal that was interrupted may have left it paused. Its last request to pause may take
-/// effect late, so this resumes twice. If PostgreSQL has paused replay because parameters are too low (P19), the server
-/// ends instead, and its next start has higher values.
+/// Also resumes replay, because an interrupted seal may have left it paused. The seal's last pause request
+/// may take effect late, so this resumes twice. If PostgreSQL paused replay because parameters are too low
+/// (P19), resuming shuts the server down, and its next start uses higher values.
 pub async fn follow_upstream(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), FollowError> {
     if settings.protocol.upstream.is_none() {
         return Err(FollowError::NoUpstream);
     }
     settings.write_protocol(layout).await?;
-    reload(layout, session, bound).await?;
+    reload(layout, session, timeout).await?;
     session.rows("resume replay", RESUME, &[]).await?;
-    tokio::time::sleep(LATE).await;
+    tokio::time::sleep(LATE_STATEMENT_DELAY).await;
     session.rows("resume replay", RESUME, &[]).await?;
     Ok(())
 }

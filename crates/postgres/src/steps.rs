@@ -1,8 +1,8 @@
-//! Reports every step whose effect outlives this process to a watcher. Only tests have one.
+//! Lets crash tests observe every step whose effect outlives this process.
 //!
-//! The agent can crash after any step, so the test `tests/agent` ends it after each. For that, the test's program
-//! registers a watcher in its `main`. The product never calls [`set_watcher`], and [`report`] then only loads a
-//! pointer.
+//! The agent can crash after any step, so `tests/agent` kills it after each one. For that, the test program
+//! registers a watcher in its `main`. The product never calls [`set_watcher`], and [`report`] then costs only
+//! one atomic load.
 
 use std::sync::OnceLock;
 
@@ -12,7 +12,7 @@ pub enum StepKind {
     File,
     /// A program of PostgreSQL has started, printed a line or ended.
     Program,
-    /// A statement was run, perhaps a mere query.
+    /// A statement was run, which may have been read-only.
     Statement,
     /// A process of the server got a signal.
     Signal,

@@ -1,11 +1,12 @@
 //! Finds transactions with more subtransactions than a snapshot has room for (P29).
 //!
-//! While one is open, a restarted standby accepts no connections. Tested by `tests/servers/rejecting_standby.rs`.
+//! While one is open, a restarted standby accepts no connections. Tested by
+//! `tests/servers/rejecting_standby.rs`.
 
 use crate::session::{Session, SqlError, column};
 
-/// Describes sessions with such a transaction by their columns in `pg_stat_activity`. PostgreSQL 15 does not show
-/// subtransactions, so there it returns the oldest transaction that writes.
+/// Describes sessions with such a transaction by their columns in `pg_stat_activity`. PostgreSQL 15 does not
+/// show subtransactions, so there it returns the oldest transaction that writes.
 pub async fn find_overflowed(session: &Session) -> Result<Vec<String>, SqlError> {
     const WHAT: &str = "find transactions with many savepoints";
     const SHOWN: &str = "\

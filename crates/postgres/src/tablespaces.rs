@@ -1,9 +1,10 @@
 //! Makes `CREATE TABLESPACE` fail on a primary that has no tablespaces.
 //!
-//! A tablespace is a directory outside of the data directory. A standby without a directory of the same path ends when
-//! it replays the statement, and never starts again. So the statement must fail before it is in the WAL. It creates a
-//! link in `pg_tblspc`, which is therefore read-only on a primary. A database that has tablespaces already may create
-//! more. Standbys must be able to replay the statement. Tested by `tests/servers/tablespaces.rs`.
+//! A tablespace is a directory outside the data directory. A standby that lacks this directory crashes when
+//! it replays the statement, and at every later start. So the statement must fail before it reaches the WAL.
+//! It creates a link in `pg_tblspc`, so that directory is made read-only on a primary. A cluster that already
+//! has tablespaces may create more. On standbys the directory stays writable, because they must be able to
+//! replay the statement. Tested by `tests/servers/tablespaces.rs`.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -16,18 +17,15 @@ use crate::layout::Layout;
 /// Prevents tablespaces on a server that is, or becomes, a primary.
 pub async fn refuse(layout: &Layout) -> Result<(), DurableError> {
     let data = layout.data();
-    durable::run_off_thread(&data.clone(), move || refuse_below(&data)).await
-}
-
-/// As [`refuse`], but blocks, for callers that have other work on files.
-pub(crate) fn refuse_below(data: &Path) -> Result<(), DurableError> {
     let links = data.join("pg_tblspc");
-    let is_empty = fs::read_dir(&links).map(|mut entries| entries.next().is_none());
-    match is_empty {
-        Ok(true) => set_mode(&links, 0o500),
-        Ok(false) => set_mode(&links, 0o700),
-        Err(source) => found(&links, Err(source)),
-    }
+    durable::run_off_thread(&data, move || {
+        match fs::read_dir(&links).map(|mut entries| entries.next().is_none()) {
+            Ok(true) => set_mode(&links, 0o500),
+            Ok(false) => set_mode(&links, 0o700),
+            Err(source) => ignore_missing(&links, Err(source)),
+        }
+    })
+    .await
 }
 
 /// Allows tablespaces, for a standby or a rewind, which must follow the leader.
@@ -36,11 +34,11 @@ pub(crate) fn allow_below(data: &Path) -> Result<(), DurableError> {
 }
 
 fn set_mode(links: &Path, mode: u32) -> Result<(), DurableError> {
-    found(links, fs::set_permissions(links, Permissions::from_mode(mode)))
+    ignore_missing(links, fs::set_permissions(links, Permissions::from_mode(mode)))
 }
 
 /// Ignores a missing directory, which PostgreSQL itself reports.
-fn found(links: &Path, result: io::Result<()>) -> Result<(), DurableError> {
+fn ignore_missing(links: &Path, result: io::Result<()>) -> Result<(), DurableError> {
     match result {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(DurableError { step: "change the mode of", path: links.to_owned(), source })

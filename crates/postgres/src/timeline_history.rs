@@ -1,4 +1,4 @@
-//! Timeline history files, which say where each timeline has forked.
+//! Reads and renders timeline history files, which say where each timeline forked from its parent.
 
 pub mod planted_files;
 
@@ -12,7 +12,8 @@ use ha::{Lsn, Timeline};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fork {
     pub timeline: Timeline,
-    /// The position at which its successor forked off. It is the first one that does not belong to the ancestor.
+    /// The position at which the next timeline forked off: the first LSN that does not belong to this
+    /// ancestor.
     pub at: Lsn,
 }
 
@@ -24,7 +25,6 @@ pub struct History {
     pub ancestors: Vec<Fork>,
 }
 
-/// Why a history cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     #[error("cannot read {}", path.display())]
@@ -54,8 +54,8 @@ impl History {
         Self { timeline: Timeline(1), ancestors: Vec::new() }
     }
 
-    /// Parses the content of a file. Each line has the parent timeline, the switch point and the reason, separated by
-    /// tabs. Ignores comments and empty lines.
+    /// Parses the content of a file. Each line has the parent timeline, the switch point and the reason,
+    /// separated by tabs. Ignores comments and empty lines.
     pub fn parse(timeline: Timeline, text: &str) -> Result<Self, HistoryError> {
         let mut ancestors: Vec<Fork> = Vec::new();
         for (index, line) in text.lines().enumerate() {
@@ -108,8 +108,8 @@ impl History {
         Self { timeline, ancestors }
     }
 
-    /// The position at which this history left `timeline`. `None` for its own timeline, which has no end, and for one
-    /// that is not an ancestor.
+    /// The position at which this history left `timeline`. `None` for its own timeline, which has no end, and
+    /// for one that is not an ancestor.
     pub fn fork_of(&self, timeline: Timeline) -> Option<Lsn> {
         self.ancestors.iter().find(|f| f.timeline == timeline).map(|f| f.at)
     }

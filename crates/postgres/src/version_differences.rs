@@ -1,12 +1,12 @@
-//! Lists in which of the facts P1–P30 (`docs/protocol-facts.md`) the major versions of PostgreSQL differ.
+//! Lists the differences between PostgreSQL's major versions in the facts P1–P30 (`docs/protocol-facts.md`).
 //!
-//! Only differences on which code depends are here. The tests of each fact in `tests/servers` run on every supported
-//! version and expect what these functions return, so that they fail when a release changes a fact.
+//! Only differences on which code depends are here. The tests of each fact in `tests/servers` run on every
+//! supported version and expect what these functions return, so that they fail when a release changes a fact.
 //!
 //! | fact | 15 | 17 | 18 | 19 |
 //! |---|---|---|---|---|
 //! | P15: `ALTER SYSTEM` can be prevented | no: the agent notices and undoes it | yes | yes | yes |
-//! | P22: a promoted source is recognised before its first checkpoint | no: "no rewind required" | yes | yes | yes |
+//! | P22: `pg_rewind` recognizes a promotion before its first checkpoint | no | yes | yes | yes |
 //! | `pg_stat_activity` lists clients that authenticate | no | no | yes, as `starting` | yes |
 //! | P23: a clean stop need not wait for standbys | no | no | no | yes |
 //! | logical decoding is possible with `wal_level = replica` | no | no | no | yes |
@@ -14,12 +14,13 @@
 
 use crate::binaries::Major;
 
-/// Whether `allow_alter_system` exists, with which nobody can change the rendered file by SQL (P15).
+/// Whether `allow_alter_system` exists, which keeps users from changing the rendered file by SQL (P15).
 pub fn alter_system_can_be_refused(major: Major) -> bool {
     major >= Major(17)
 }
 
-/// Whether `wal_sender_shutdown_timeout` exists, with which a clean stop can end although standbys lack some WAL (P23).
+/// Whether `wal_sender_shutdown_timeout` exists, with which a clean stop can end although standbys lack some
+/// WAL (P23).
 pub fn stop_can_leave_standbys_behind(major: Major) -> bool {
     major >= Major(19)
 }
@@ -39,7 +40,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::{Path, PathBuf};
 
-    /// Names such as `p08_…` in a text.
+    /// Finds test names such as `p08_…` in a text.
     fn numbered(text: &str) -> BTreeSet<String> {
         let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
         let is_numbered = |word: &&str| {

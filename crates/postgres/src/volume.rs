@@ -1,27 +1,26 @@
 //! Measures the volume of a member: its size, its free space, and what takes the space.
 
+use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::diverged_wal;
-use crate::durable::{self, DurableError};
+use crate::durable::{self, DurableError, list_entries};
 use crate::layout::Layout;
 
 /// Size and free space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeSpace {
     pub size: u64,
-    /// The space that is free for PostgreSQL, which is not root.
+    /// The space that PostgreSQL can use, which excludes blocks that are reserved for root.
     pub free: u64,
 }
 
 impl VolumeSpace {
     /// Measures the file system of this path.
     pub fn of(path: &Path) -> Result<Self, DurableError> {
-        let seen = rustix::fs::statvfs(path).map_err(|error| DurableError {
-            step: "ask for free space at",
-            path: path.to_owned(),
-            source: error.into(),
-        })?;
+        let failed = DurableError::at("ask for free space at", path);
+        let seen = rustix::fs::statvfs(path).map_err(|error| failed(error.into()))?;
         let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
         Ok(Self { size: bytes(seen.f_blocks), free: bytes(seen.f_bavail) })
     }
@@ -29,7 +28,20 @@ impl VolumeSpace {
 
 /// The size of the write-ahead log in bytes.
 pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
-    diverged_wal::bytes_below(&layout.wal())
+    bytes_below(&layout.wal())
+}
+
+/// Adds up the sizes of all files below a directory. Ignores files that a running server deletes meanwhile.
+pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
+    let mut sum = 0;
+    for (_, path) in list_entries(path, |_| true)? {
+        sum += match fs::symlink_metadata(&path) {
+            Ok(metadata) if metadata.is_dir() => bytes_below(&path)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => 0,
+            other => other.map_err(DurableError::at("look at", &path))?.len(),
+        };
+    }
+    Ok(sum)
 }
 
 /// The bytes that each kind of data takes on the volume.
@@ -49,7 +61,7 @@ impl VolumeUsage {
         let layout = layout.clone();
         durable::run_off_thread(&layout.data(), move || {
             let wal = wal_bytes(&layout)?;
-            let data = diverged_wal::bytes_below(&layout.data())?.saturating_sub(wal);
+            let data = bytes_below(&layout.data())?.saturating_sub(wal);
             Ok(Self { data, wal, diverged })
         })
         .await
@@ -61,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_log_is_no_data_and_what_is_kept_aside_counts_apart() {
+    async fn data_wal_and_diverged_wal_are_counted_separately() {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());
         for (path, bytes) in [

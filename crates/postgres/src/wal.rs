@@ -1,7 +1,7 @@
-//! Computes segments, pages and ends of records of the write-ahead log.
+//! Computes segment names and record boundaries in the write-ahead log.
 //!
-//! PostgreSQL's tools do not print where a record ends (P23). An end that is too low would lose an acknowledged commit.
-//! Tested on servers by `tests/servers/seal.rs`.
+//! PostgreSQL's tools do not print where a record ends (P23). An end that is too low would lose an
+//! acknowledged commit. Tested on servers by `tests/servers/seal.rs`.
 
 use ha::{Lsn, Timeline};
 
@@ -31,12 +31,12 @@ impl SegmentSize {
         lsn.0 / self.0
     }
 
-    /// The first position of that segment.
+    /// The first position of the segment that has this position.
     pub fn start(self, lsn: Lsn) -> Lsn {
         Lsn(lsn.0 - lsn.0 % self.0)
     }
 
-    /// The file name of that segment on this timeline.
+    /// The file name of the segment that has this position, on this timeline.
     pub fn file_name(self, timeline: Timeline, lsn: Lsn) -> String {
         let segment = self.segment(lsn);
         let per_id = (1 << 32) / self.0;
@@ -53,8 +53,8 @@ impl SegmentSize {
         Some((Timeline(part(0..8)?), u64::from(part(8..16)?) * per_id + u64::from(part(16..24)?)))
     }
 
-    /// The first position at or after `lsn` at which a record can start: after the header if `lsn` is the beginning of
-    /// a page.
+    /// The first position at or after `lsn` at which a record can start: after the header if `lsn` is the
+    /// beginning of a page.
     pub fn record_start(self, lsn: Lsn) -> Lsn {
         if lsn.0.is_multiple_of(PAGE) { Lsn(lsn.0 + self.header(lsn.0)) } else { lsn }
     }
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_both_ways() {
+    fn file_names_round_trip() {
         let lsn: Lsn = "16/B374D848".parse().unwrap();
         let name = size().file_name(Timeline(10), lsn);
         assert_eq!(name, "0000000A00000016000000B3");
@@ -102,11 +102,12 @@ mod tests {
     fn p23_a_record_ends_behind_page_headers_and_padding() {
         // The record fits into its page, so only padding is added.
         assert_eq!(size().record_end(Lsn(0x0100_0028), 114), Lsn(0x0100_00A0));
-        // Ends exactly with its page: the end is the next page's first byte, header not included.
+        // The record ends exactly with its page, so the end is the first byte of the next page, before the
+        // header.
         assert_eq!(size().record_end(Lsn(PAGE - 64), 64), Lsn(PAGE));
-        // Crosses an ordinary page.
+        // The record crosses a page boundary, which adds a short header.
         assert_eq!(size().record_end(Lsn(PAGE * 3 - 8), 30), Lsn(PAGE * 3 + 24 + 24));
-        // Crosses into a segment: the long header.
+        // The record crosses a segment boundary, which adds a long header.
         assert_eq!(size().record_end(Lsn((16 << 20) - 8), 30), Lsn((16 << 20) + 40 + 24));
         assert_eq!(size().record_start(Lsn(16 << 20)), Lsn((16 << 20) + 40));
         assert_eq!(size().record_start(Lsn(PAGE)), Lsn(PAGE + 24));

@@ -1,6 +1,7 @@
-//! Finds out how much WAL a server still has.
+//! Finds the oldest WAL position that a server can still stream.
 //!
-//! A member that needs older WAL is cloned again, so the result must never be too high.
+//! A member that needs older WAL is cloned again, so the result must never be too high: that would cause a
+//! needless clone.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +11,11 @@ use crate::durable::{DurableError, run_off_thread};
 use crate::layout::Layout;
 use crate::wal::SegmentSize;
 
-/// Finds the first position from which all WAL up to `flushed` is there. `None` if the file that has `flushed` is
-/// missing.
+/// Finds the first position from which WAL is present without a gap up to `flushed`. `None` if the segment of
+/// `flushed` is missing.
 ///
-/// The timeline does not matter, because files of older timelines have the WAL before a promotion. Files above
-/// `flushed` are recycled ones without content.
+/// The timeline does not matter, because files of older timelines have the WAL before a promotion. Files
+/// above `flushed` are recycled ones without content.
 pub async fn find_first_position(
     layout: &Layout,
     segment: SegmentSize,
@@ -22,7 +23,7 @@ pub async fn find_first_position(
 ) -> Result<Option<Lsn>, DurableError> {
     let wal = layout.wal();
     run_off_thread(&wal.clone(), move || {
-        let failed = |source| DurableError { step: "list", path: wal.clone(), source };
+        let failed = DurableError::at("list", &wal);
         let mut present = BTreeSet::new();
         for entry in std::fs::read_dir(&wal).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_log_begins_behind_its_last_gap() {
+    async fn wal_begins_after_its_last_gap() {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());
         let segment = SegmentSize::new(1 << 20).unwrap();

@@ -1,8 +1,8 @@
 //! Clones a running server with `pg_basebackup`.
 //!
-//! The clone is written beside its final place, flushed, and renamed when it is complete, so that a data directory is
-//! always complete (I3). It must not use the member's own application name, because it reports flush positions (P14).
-//! Tested by `tests/servers/lifecycle.rs`, too.
+//! The clone is written to a temporary directory, flushed and then renamed, so that a data directory is never
+//! incomplete (I3). A clone reports flush positions, so it must not use the member's application name, or it
+//! would count as a synchronous standby (P14). Tested by `tests/servers/lifecycle.rs`, too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,21 +11,19 @@ use ha::Incarnation;
 
 use super::CopyProgress;
 use crate::binaries::Binaries;
-use crate::conninfo::{Purpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, Upstream};
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::process_work::ProcessWork;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// Until the first byte arrives, the stall timeout is multiplied by this factor. In that time the source writes a
-/// checkpoint and measures its files, which cannot be observed here.
-const BEFORE_THE_FIRST_BYTE: u32 = 12;
+/// Multiplies the stall timeout until the first byte arrives. Before that, the source writes a checkpoint and
+/// adds up its file sizes, and this side cannot see that progress.
+const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
-/// Why a clone failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CloneError {
-    /// There is a data directory already. The caller has to decide what to do with it.
     #[error("there is a data directory already")]
     Exists,
     #[error("cannot clone")]
@@ -35,33 +33,19 @@ pub enum CloneError {
 }
 
 impl CloneError {
-    /// Whether the volume was full. Its free space does not show that later, because `pg_basebackup` removes its copy.
+    /// Whether the volume ran full. Checking the free space afterwards would not show it, because
+    /// `pg_basebackup` removes its partial copy.
     pub fn lacks_space(&self) -> bool {
         matches!(self, Self::Run(ProgramError::Failed { stderr, .. }) if stderr.contains("No space left on device"))
     }
 }
 
-/// Runs [`fetch_clone`] and [`install_clone`]. There must be no data directory yet.
-pub async fn clone_from(
-    binaries: &Binaries,
-    layout: &Layout,
-    upstream: &Upstream,
-    incarnation: Incarnation,
-    patience: Duration,
-    progress: impl FnMut(CopyProgress),
-) -> Result<(), CloneError> {
-    if layout.data().exists() {
-        return Err(CloneError::Exists);
-    }
-    fetch_clone(binaries, layout, upstream, incarnation, patience, progress).await?;
-    install_clone(layout).await
-}
-
-/// Copies the data directory of `upstream` to [`Layout::unfinished_data`], with all WAL that it needs to become
-/// consistent. Fails if nothing is copied for `patience`.
+/// Copies the data directory of `upstream` to [`Layout::unfinished_data`], with all WAL that it needs to
+/// become consistent. Fails if nothing is copied for `patience`.
 ///
-/// The WAL comes through the member's slot, which the leader has created before. The slot advances with the copy and
-/// keeps what the standby needs next. The caller writes settings and `standby.signal` before the first start.
+/// The WAL is streamed through the member's slot, which the leader must have created. The slot advances with
+/// the copy and retains the WAL that the standby needs next. The caller writes the settings and
+/// `standby.signal` before the first start.
 pub async fn fetch_clone(
     binaries: &Binaries,
     layout: &Layout,
@@ -73,8 +57,8 @@ pub async fn fetch_clone(
     let fresh = layout.unfinished_data();
     let leftover = fresh.clone();
     durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
-    let program = Program::new(binaries.program("pg_basebackup"))
-        .option("--dbname", upstream.conninfo(incarnation, Purpose::Clone, None))
+    let program = PgProgram::new(binaries.program("pg_basebackup"))
+        .option("--dbname", upstream.conninfo(incarnation, ConnectionPurpose::Clone, None))
         .option("--pgdata", &fresh)
         .arg("--wal-method=stream")
         .option("--slot", ha::types::application_name(incarnation))
@@ -83,8 +67,9 @@ pub async fn fetch_clone(
         .arg("--no-password");
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
     let sample = |pid| match (copied.load(Ordering::Relaxed), total.load(Ordering::Relaxed)) {
-        (0, _) => Sample { position: Some(0), patience: patience * BEFORE_THE_FIRST_BYTE },
-        // Measure only the program itself, because its child process receives WAL even if the copy has stalled.
+        (0, _) => Sample { position: Some(0), patience: patience * STARTUP_PATIENCE_FACTOR },
+        // Measure only the program itself, because its child process receives WAL even if the copy has
+        // stalled.
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
@@ -105,7 +90,7 @@ pub async fn fetch_clone(
     Ok(())
 }
 
-/// Moves a complete clone to the place of the data directory.
+/// Renames a complete clone to the data directory.
 pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     let (fresh, target) = (layout.unfinished_data(), layout.data());
     if target.exists() {
@@ -119,8 +104,8 @@ pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     Ok(())
 }
 
-/// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is none. Does not
-/// overwrite directories that were moved aside earlier (§4 step 10).
+/// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is none.
+/// Does not overwrite directories that were moved aside earlier (§4 step 10).
 pub async fn set_data_aside(layout: &Layout) -> Result<bool, DurableError> {
     let (data, base) = (layout.data(), layout.diverged_data());
     durable::run_off_thread(&data.clone(), move || {
@@ -139,16 +124,16 @@ pub async fn set_data_aside(layout: &Layout) -> Result<bool, DurableError> {
     .await
 }
 
-/// Removes the tables of data directories that were moved aside, because the leader has them. The WAL and the control
-/// file stay, because nobody else has them. This takes minutes for a large database and can be repeated after an
-/// interruption.
+/// Removes the table files from data directories that were moved aside, because the leader has the tables.
+/// Keeps the diverged WAL and the control file, which exist nowhere else. This takes minutes for a large
+/// database and can be repeated after an interruption.
 pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError> {
     let (volume, base) = (layout.volume().to_owned(), layout.diverged_data());
     durable::run_off_thread(&volume.clone(), move || {
-        let failed = |source| DurableError { step: "list", path: volume.clone(), source };
+        let failed = DurableError::at("list", &volume);
         for entry in std::fs::read_dir(&volume).map_err(failed)? {
             let replaced = entry.map_err(failed)?.path();
-            // All but the first have a number after the name.
+            // Match `pgdata.diverged` and `pgdata.diverged.N`.
             if replaced != base && replaced.with_extension("") != base {
                 continue;
             }
@@ -161,8 +146,8 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
     .await
 }
 
-/// Removes a data directory whose content the leader has, too. The directory is renamed first, so that a crash never
-/// leaves it half removed in its place. The next call removes such a leftover.
+/// Removes a data directory that has nothing that the leader lacks. It is renamed first, so that a crash
+/// never leaves a half-removed data directory. The next call removes what a crash left under the new name.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
     let (data, replaced) = (layout.data(), layout.replaced_data());
     durable::run_off_thread(&data.clone(), move || {
@@ -200,10 +185,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_without_diverged_wal_goes_whole() {
+    async fn a_directory_without_diverged_wal_is_removed_completely() {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());
-        // A crash left this directory behind while an earlier one was removed.
+        // Simulate the leftover of a removal that a crash interrupted.
         std::fs::create_dir_all(layout.replaced_data().join("base")).unwrap();
         for _ in 0..2 {
             std::fs::create_dir_all(layout.wal()).unwrap();

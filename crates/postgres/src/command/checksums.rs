@@ -1,17 +1,14 @@
-//! `pg_checksums`: reads every page of a stopped data directory and compares its checksum.
+//! Verifies the checksum of every page in a stopped server's data directory with `pg_checksums`.
 
 use std::path::Path;
 use std::time::Duration;
 
 use crate::binaries::Binaries;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// Ensures that every page is as it was written, unless the program does nothing for `patience`. `progress` gets the bytes that
-/// were read and those in all.
-///
-/// # Errors
-/// The message of the program names the files and blocks that are damaged.
+/// Verifies all checksums. The error names the damaged files and blocks. Also fails if the program makes no
+/// progress for `patience`. `progress` receives the bytes read so far and the total.
 pub async fn check(
     binaries: &Binaries,
     data: &Path,
@@ -19,7 +16,7 @@ pub async fn check(
     mut progress: impl FnMut(u64, u64),
 ) -> Result<(), ProgramError> {
     let sample = |pid| Sample::of_program(pid, patience);
-    let program = Program::new(binaries.program("pg_checksums"))
+    let program = PgProgram::new(binaries.program("pg_checksums"))
         .arg("--check")
         .arg("--progress")
         .option("--pgdata", data);
@@ -33,7 +30,7 @@ pub async fn check(
         .map(drop)
 }
 
-/// Of a line such as `  12/340 MB (3%) computed`.
+/// Parses a line such as `  12/340 MB (3%) computed`.
 fn parse_progress(line: &str) -> Option<(u64, u64)> {
     let (read, total) = line.split_once(" MB (")?.0.split_once('/')?;
     let bytes = |mib: &str| mib.trim().parse::<u64>().ok()?.checked_mul(1 << 20);

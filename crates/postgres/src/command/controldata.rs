@@ -1,5 +1,5 @@
-//! Reads the control file of a data directory with `pg_controldata`, whether a server runs or not. A missing or
-//! unreadable field is an error.
+//! Reads the control file of a data directory with `pg_controldata`, whether a server runs or not. A missing
+//! or unreadable field is an error.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,31 +8,27 @@ use std::time::Duration;
 use ha::{Lsn, Position, Timeline};
 
 use crate::binaries::Binaries;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::wal::{PAGE, SegmentSize};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterState {
-    /// It was created by `initdb`, or is starting.
     StartingUp,
     /// A primary that was stopped cleanly.
     ShutDown,
     /// A standby that was stopped cleanly.
     ShutDownInRecovery,
-    /// A stop that has not ended.
     ShuttingDown,
-    /// Crash recovery that has not ended.
     InCrashRecovery,
-    /// A standby that runs or was killed.
+    /// A standby that is running or was killed.
     InArchiveRecovery,
-    /// A primary that runs or was killed.
+    /// A primary that is running or was killed.
     InProduction,
     /// A state that only a newer PostgreSQL knows.
     Other(String),
 }
 
 impl ClusterState {
-    /// Whether the server was stopped cleanly.
     pub fn is_clean(&self) -> bool {
         matches!(self, Self::ShutDown | Self::ShutDownInRecovery)
     }
@@ -58,16 +54,15 @@ impl ClusterState {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlData {
-    /// The identifier of the database, which all its copies have.
+    /// Identifies the database cluster. All its clones have the same value.
     pub system_identifier: u64,
-    /// The last state of the server.
     pub state: ClusterState,
     /// The *start* of the latest checkpoint record (P23).
     pub checkpoint: Lsn,
     /// The position from which recovery starts.
     pub redo: Lsn,
-    /// The timeline of the latest checkpoint. After a promotion it changes only with the first checkpoint (P22).
-    /// [`ControlData::reached`] shows whether a promotion has completed.
+    /// The timeline of the latest checkpoint. After a promotion it changes only with the first checkpoint
+    /// (P22). [`ControlData::reached`] shows whether a promotion has completed.
     pub timeline: Timeline,
     /// The position up to which a standby must recover to be consistent.
     pub minimum_recovery_end: Option<Position>,
@@ -75,44 +70,40 @@ pub struct ControlData {
     pub backup_pending: bool,
     pub segment: SegmentSize,
     pub checksums: bool,
-    /// Whether hint bits are logged (P22).
     pub wal_log_hints: bool,
-    /// The values of the last primary, by the names of the parameters (P19).
+    /// The last primary's values of the parameters that must not be lower on a standby, by parameter name
+    /// (P19).
     pub standby_floors: BTreeMap<String, u64>,
 }
 
 impl ControlData {
     /// The timeline to which the next start recovers.
     ///
-    /// A promotion is complete with its end-of-recovery record, which is here as the minimum recovery end. The first
-    /// checkpoint may come minutes later. So this is the higher timeline of the two, as in PostgreSQL's own crash
-    /// recovery. `tests/servers/planted_files.rs` shows both sides of that moment.
+    /// A promotion is complete once its end-of-recovery record is written, which the control file shows as
+    /// the minimum recovery end. The first checkpoint on the new timeline may come minutes later. This
+    /// returns the higher of the two timelines, as PostgreSQL's crash recovery does.
+    /// `tests/servers/planted_files.rs` tests a crash before and after that record.
     pub fn reached(&self) -> Timeline {
         self.minimum_recovery_end.map_or(self.timeline, |minimum| minimum.timeline.max(self.timeline))
     }
 }
 
-/// Why the control file could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlDataError {
     #[error("cannot read the control file")]
     Run(#[from] ProgramError),
     #[error("pg_controldata printed no valid {field}: {value:?}")]
-    Field {
-        field: &'static str,
-        /// The value, if there is one.
-        value: Option<String>,
-    },
+    Field { field: &'static str, value: Option<String> },
 }
 
-/// Reads the control file. A server may run meanwhile.
+/// Reads the control file. The server may be running.
 pub async fn read(
     binaries: &Binaries,
     data: &Path,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<ControlData, ControlDataError> {
-    let program = Program::new(binaries.program("pg_controldata")).option("-D", data);
-    let finished = program.run(bound, |_| {}).await?;
+    let program = PgProgram::new(binaries.program("pg_controldata")).option("-D", data);
+    let finished = program.run(timeout, |_| {}).await?;
     parse(&String::from_utf8_lossy(&finished.stdout))
 }
 
@@ -209,7 +200,7 @@ Data page checksum version:           1
     fn a_promotion_is_reached_before_its_first_checkpoint() {
         let promoted = SAMPLE.replace("loc's timeline:   2", "loc's timeline:   7");
         assert_eq!(parse(&promoted).unwrap().reached(), Timeline(7));
-        // A primary that has written a checkpoint has no minimum.
+        // After its first checkpoint, a primary has no minimum recovery end.
         let later = SAMPLE.replace("location:     0/30000D8", "location:     0/0");
         assert_eq!(parse(&later).unwrap().reached(), Timeline(2));
     }

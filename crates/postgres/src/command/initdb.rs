@@ -1,29 +1,28 @@
 //! Creates a new data directory with `initdb`.
 //!
-//! It is written beside its final place and renamed at the end, so that after a crash there is either no data directory
-//! or a complete one. Tested by `tests/servers/lifecycle.rs`.
+//! `initdb` writes to a temporary directory that is renamed at the end, so that a crash leaves either no data
+//! directory or a complete one. Tested by `tests/servers/lifecycle.rs`.
 
 use std::time::Duration;
 
 use crate::binaries::Binaries;
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::settings::{self, SUPERUSER};
 
-/// The provider of rules for sorting text, and its locale. `None` means the locale that follows from
-/// [`Initdb::locale`].
+/// The collation provider and its locale. `None` derives the locale from [`Initdb::locale`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LocaleProvider {
     #[default]
     Libc,
     Icu(Option<String>),
-    /// PostgreSQL itself, since version 17.
+    /// Available since PostgreSQL 17.
     Builtin(Option<String>),
 }
 
 impl LocaleProvider {
-    /// The provider's name, and its locale with the option for it.
+    /// Returns the provider's name and, if a locale is set, the `initdb` option and value for it.
     fn options(&self) -> (&'static str, Option<(&'static str, &String)>) {
         match self {
             Self::Libc => ("libc", None),
@@ -57,10 +56,8 @@ impl Default for Initdb {
     }
 }
 
-/// Why `initdb` failed.
 #[derive(Debug, thiserror::Error)]
 pub enum InitdbError {
-    /// There is a data directory already, which stays unchanged.
     #[error("there is a data directory already")]
     Exists,
     #[error("{0:?} is neither the name of an encoding nor of a locale")]
@@ -72,13 +69,13 @@ pub enum InitdbError {
 }
 
 impl Initdb {
-    /// Creates the data directory. The superuser has no password, and only logins over the Unix socket are possible
-    /// until the settings are written.
+    /// Creates the data directory. The superuser has no password, and only logins over the Unix socket are
+    /// possible until the settings are written.
     pub async fn run(
         &self,
         binaries: &Binaries,
         layout: &Layout,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<(), InitdbError> {
         if layout.data().exists() {
             return Err(InitdbError::Exists);
@@ -93,7 +90,7 @@ impl Initdb {
         let fresh = layout.unfinished_data();
         let leftover = fresh.clone();
         durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
-        let mut program = Program::new(binaries.program("initdb"))
+        let mut program = PgProgram::new(binaries.program("initdb"))
             .option("-D", &fresh)
             .option("--username", SUPERUSER)
             .option("--encoding", &self.encoding)
@@ -112,14 +109,14 @@ impl Initdb {
             program = program.arg("--no-data-checksums");
         }
         if binaries.major() >= crate::Major(16) {
-            // On a node with huge pages, a container without a limit for them can map one, but is killed when it writes
-            // to it.
+            // On a node with huge pages, a container without a huge page limit can map such a page, but is
+            // killed when it writes to the page.
             program = program.option("--set", "huge_pages=off");
         }
         if let Some(mib) = self.wal_segment_mib {
             program = program.arg(format!("--wal-segsize={mib}"));
         }
-        program.run(bound, |line| tracing::debug!(line, "initdb")).await?;
+        program.run(timeout, |line| tracing::debug!(line, "initdb")).await?;
         let target = layout.data();
         durable::run_off_thread(&fresh.clone(), move || {
             settings::keep_initdb_choices(&fresh)?;

@@ -1,8 +1,8 @@
 //! Rewinds a diverged data directory with `pg_rewind`, so that it can follow the leader.
 //!
-//! A durable marker exists from before the program starts until its result is flushed. If a directory were started that
-//! a rewind has changed but not finished, it would serve diverged rows or never become consistent (P22). The caller has
-//! to know whether a rewind is allowed (I12). Tested by `tests/servers/lifecycle.rs` and
+//! A half-rewound directory must never be started: it would serve diverged rows or never become consistent
+//! (P22). So a durable marker file exists from before `pg_rewind` starts until its result is flushed. The
+//! caller decides whether a rewind is allowed (I12). Tested by `tests/servers/lifecycle.rs` and
 //! `tests/servers/facts/rewind.rs`, too.
 
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::CopyProgress;
 use super::controldata::{self, ClusterState, ControlDataError};
 use super::waldump::{WalReadError, WalReader};
 use crate::binaries::Binaries;
-use crate::conninfo::{Purpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, Upstream};
 use crate::durable::{self, DurableError};
 use crate::durable_file::{DurableFile, DurableFileError};
 use crate::layout::Layout;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
 use crate::stall::Sample;
@@ -34,21 +34,21 @@ pub struct Marker {
 pub enum Rewound {
     /// The directory had diverged and can follow the source now.
     From {
-        /// Where it had diverged, if the program has reported that.
+        /// The point of divergence, if `pg_rewind` reported it.
         diverged: Option<(Timeline, Lsn)>,
     },
-    /// The program has found no divergence. This is reliable only if the source's control file had the right timeline
-    /// (P22).
+    /// `pg_rewind` found no divergence. This is reliable only if the source's control file already showed its
+    /// new timeline (P22).
     NotRequired,
 }
 
-/// Why a rewind failed. The marker stays, so that the directory is not started, except after
-/// [`RewindError::Untouched`].
+/// Why a rewind failed. Except after [`RewindError::Untouched`], the marker stays and keeps the directory
+/// from being started.
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]
     Marker(#[from] DurableFileError),
-    /// `standby.signal` could not be removed. The program would refuse the directory of a standby.
+    /// `standby.signal` could not be removed. `pg_rewind` cannot recover a directory that has this file.
     #[error("cannot prepare the directory for a rewind")]
     Prepare(#[from] DurableError),
     /// The program failed, and may have changed the directory.
@@ -72,26 +72,28 @@ pub enum RecoveryError {
     Run(#[from] ProgramError),
 }
 
-const CONTROL: Duration = Duration::from_secs(10);
+const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The last message of the program before it changes anything, with `--progress` (`pg_rewind.c`: "the point of no
-/// return"; checked on 15, 17 and 18). Before that, it connects, finds the last common checkpoint, lists files and
-/// reads WAL. It may also recover the directory, as any start would.
-const TOUCHES: &str = "need to copy ";
+/// The last message that `pg_rewind --progress` prints before it modifies the directory (`pg_rewind.c`: "the
+/// point of no return"; checked on 15, 17 and 18). Up to that point it only connects, finds the last common
+/// checkpoint, lists files and reads WAL. It may also run crash recovery, as any start would.
+const POINT_OF_NO_RETURN: &str = "need to copy ";
 
 pub fn marker(layout: &Layout) -> DurableFile<Marker> {
     DurableFile::new(layout.rewind_marker())
 }
 
-/// Whether a rewind of the directory may have begun and not ended. Such a directory must not be started.
+/// Whether a rewind may have started without finishing. Such a directory must not be started.
 pub fn is_dirty(layout: &Layout) -> bool {
     layout.rewind_marker().exists()
 }
 
-/// Rewinds the directory of a stopped server to `upstream`. Fails if the program makes no progress for `patience`.
+/// Rewinds the directory of a stopped server to `upstream`. Fails if the program makes no progress for
+/// `patience`.
 ///
-/// The program itself first recovers a directory that was not stopped cleanly, in single-user mode. Afterwards the
-/// caller writes settings and `standby.signal`. The member must not report positions before it was consistent once.
+/// If the server was not stopped cleanly, `pg_rewind` first recovers the directory in single-user mode.
+/// Afterwards the caller writes the settings and `standby.signal`. The member must not report WAL positions
+/// until recovery has reached a consistent state.
 pub async fn rewind(
     binaries: &Binaries,
     layout: &Layout,
@@ -114,11 +116,11 @@ pub async fn rewind(
 
     let mut found = Rewound::From { diverged: None };
     let mut touched = false;
-    // This includes the server that the program starts to recover the directory.
+    // The sample also covers the single-user server that `pg_rewind` starts for crash recovery.
     let sample = |pid| Sample::of_program(pid, patience);
-    let ran = Program::new(binaries.program("pg_rewind"))
+    let ran = PgProgram::new(binaries.program("pg_rewind"))
         .option("--target-pgdata", layout.data())
-        .option("--source-server", upstream.conninfo(incarnation, Purpose::Rewind, Some(SUPERUSER)))
+        .option("--source-server", upstream.conninfo(incarnation, ConnectionPurpose::Rewind, Some(SUPERUSER)))
         .arg("--progress")
         .run_unless_stalled(sample, |line| {
             if let Some(seen) = CopyProgress::parse(line) {
@@ -126,7 +128,7 @@ pub async fn rewind(
                 return;
             }
             tracing::debug!(line, "pg_rewind");
-            touched |= line.contains(TOUCHES);
+            touched |= line.contains(POINT_OF_NO_RETURN);
             if let Some(result) = parse_line(line) {
                 found = result;
             }
@@ -145,9 +147,9 @@ pub async fn rewind(
     }
 }
 
-/// Replays the rest of the WAL of a standby that was stopped before it had replayed everything (P30). Call this before
-/// every rewind: `pg_rewind` ignores WAL that was not replayed and misses a divergence in it. Fails if there is no
-/// progress for `patience`.
+/// Replays the rest of the WAL of a standby that was stopped before it had replayed everything (P30). Call
+/// this before every rewind: `pg_rewind` ignores WAL that was not replayed and misses a divergence in it.
+/// Fails if there is no progress for `patience`.
 ///
 /// If this is interrupted, the directory can still be started as a standby.
 pub async fn finish_recovery(
@@ -155,7 +157,7 @@ pub async fn finish_recovery(
     layout: &Layout,
     patience: Duration,
 ) -> Result<(), RecoveryError> {
-    let control = controldata::read(binaries, &layout.data(), CONTROL).await?;
+    let control = controldata::read(binaries, &layout.data(), CONTROL_FILE_TIMEOUT).await?;
     if control.state != ClusterState::ShutDownInRecovery {
         return Ok(());
     }
@@ -168,8 +170,9 @@ pub async fn finish_recovery(
     let signal = layout.standby_signal();
     durable::run_file_work_in_order(&signal.clone(), move || durable::remove(&signal)).await?;
     let sample = |pid| Sample::of_program(pid, patience);
-    // Without `standby.signal` and without input, it replays everything, writes a checkpoint and ends.
-    Program::new(binaries.program("postgres"))
+    // Without `standby.signal` and with an empty stdin, the server replays all WAL, writes a checkpoint and
+    // exits.
+    PgProgram::new(binaries.program("postgres"))
         .arg("--single")
         .option("-D", layout.data())
         .arg("template1")
@@ -203,32 +206,28 @@ mod tests {
 
     #[tokio::test]
     async fn p22_a_failed_rewind_leaves_its_marker() {
-        let said = "echo 'pg_rewind: need to copy 53 MB (total source directory size is 70 MB)' >&2";
-        let (error, dirty) = failed(said).await;
+        let commands = "echo 'pg_rewind: need to copy 53 MB (total source directory size is 70 MB)' >&2";
+        let (error, dirty) = failing_rewind(commands).await;
         assert!(matches!(error, RewindError::Run(_)), "{error:?}");
         assert!(dirty);
     }
 
     #[tokio::test]
-    async fn a_rewind_that_never_reached_the_source_may_be_tried_again() {
-        let (error, dirty) = failed("echo 'pg_rewind: error: connection to server failed' >&2").await;
-        assert!(matches!(error, RewindError::Untouched(_)), "{error:?}");
-        assert!(!dirty);
-    }
-
-    /// The source ended while its files were listed.
-    #[tokio::test]
     async fn a_rewind_that_changed_nothing_yet_may_be_tried_again() {
-        let said = "echo 'pg_rewind: rewinding from last common checkpoint at 0/2000060 on timeline 1' >&2;\
-                    echo 'pg_rewind: reading source file list' >&2;\
-                    echo 'pg_rewind: error: could not fetch file list: SSL SYSCALL error: EOF detected' >&2";
-        let (error, dirty) = failed(said).await;
-        assert!(matches!(error, RewindError::Untouched(_)), "{error:?}");
-        assert!(!dirty);
+        let unreachable = "echo 'pg_rewind: error: connection to server failed' >&2";
+        let lost_while_listing = "echo 'pg_rewind: rewinding from last common checkpoint at 0/2000060 on timeline 1' >&2;\
+            echo 'pg_rewind: reading source file list' >&2;\
+            echo 'pg_rewind: error: could not fetch file list: SSL SYSCALL error: EOF detected' >&2";
+        for commands in [unreachable, lost_while_listing] {
+            let (error, dirty) = failing_rewind(commands).await;
+            assert!(matches!(error, RewindError::Untouched(_)), "{error:?}");
+            assert!(!dirty);
+        }
     }
 
-    /// A rewind by a program that says this and fails; whether the directory counts as dirty afterwards.
-    async fn failed(said: &str) -> (RewindError, bool) {
+    /// Rewinds with a fake `pg_rewind` that runs these shell commands and fails. Returns the error and
+    /// whether the directory is dirty afterwards.
+    async fn failing_rewind(commands: &str) -> (RewindError, bool) {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());
         layout.prepare().unwrap();
@@ -237,7 +236,7 @@ mod tests {
         for name in crate::binaries::PROGRAMS {
             let script = match *name {
                 "postgres" => "#!/bin/sh\necho 'postgres (PostgreSQL) 17.1'\n".to_owned(),
-                _ => format!("#!/bin/sh\n{said}\nexit 1\n"),
+                _ => format!("#!/bin/sh\n{commands}\nexit 1\n"),
             };
             std::fs::write(bin.path().join(name), script).unwrap();
             let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
@@ -248,8 +247,8 @@ mod tests {
             crate::conninfo::ClientTls { certificate: "c".into(), key: "k".into(), authority: "a".into() };
         let upstream =
             Upstream { address: "127.0.0.1".parse().unwrap(), server_name: "x".into(), port: 1, tls };
-        let bound = Duration::from_secs(5);
-        let error = rewind(&binaries, &layout, &upstream, Incarnation(1), bound, |_| {}).await.unwrap_err();
+        let timeout = Duration::from_secs(5);
+        let error = rewind(&binaries, &layout, &upstream, Incarnation(1), timeout, |_| {}).await.unwrap_err();
         (error, is_dirty(&layout))
     }
 }

@@ -1,7 +1,7 @@
 //! Finds records and the end of local WAL with `pg_waldump`.
 //!
-//! Only the files show where local WAL ends (P8). A failure of the program must never count as the end. Tested by
-//! `tests/servers/seal.rs`, too.
+//! PostgreSQL's SQL functions do not reliably show where local WAL ends, so the files have to be read (P8). A
+//! failure of `pg_waldump` must never be mistaken for the end of WAL. Tested by `tests/servers/seal.rs`, too.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -14,18 +14,18 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::controldata::{ClusterState, ControlData};
 use crate::binaries::Binaries;
-use crate::program::{Program, ProgramError};
+use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
-/// `pg_waldump` begins to read at least this far before a position. It then compares each record with the previous one,
-/// and so never reads old content of a recycled segment as a record. After a long record, it has to begin earlier.
+/// How many bytes before a position `pg_waldump` starts to read. It validates each record against the
+/// previous one, so with an earlier record it cannot mistake stale content of a recycled segment for WAL. If
+/// a long record covers these bytes, reading starts even earlier.
 const RUN_UP: u64 = 16 * 1024;
 
-/// Why local WAL could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum WalReadError {
-    /// The program failed for another reason than the end of WAL.
+    /// `pg_waldump` failed for a reason other than the end of WAL.
     #[error("cannot read the WAL")]
     Run(#[from] ProgramError),
     #[error("cannot list the WAL files")]
@@ -35,13 +35,12 @@ pub enum WalReadError {
         /// The position in the control file.
         at: Lsn,
     },
-    /// According to the control file, this was not a primary that was stopped cleanly.
     #[error("the server was not shut down cleanly as a primary: {0:?}")]
     NotShutDown(ClusterState),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct WalRecord {
     pub start: Lsn,
     /// The position after its last byte, as replay reports it.
     pub end: Lsn,
@@ -51,8 +50,8 @@ pub struct Record {
     pub description: String,
 }
 
-/// A sequence of segment files without a gap.
-struct Files {
+/// Consecutive segment files.
+struct SegmentFiles {
     first: String,
     last: String,
     /// The position after the last file.
@@ -80,41 +79,28 @@ impl WalReader {
     pub async fn record_at_or_after(
         &self,
         position: Position,
-        bound: Duration,
-    ) -> Result<Option<Record>, WalReadError> {
-        let mut from = Some(self.run_up(position.lsn));
-        let mut found = None;
-        while let Some(begin) = from {
-            let (record, after_another) = self.first_record(position, begin, bound).await?;
-            found = record;
-            if found.is_none() || after_another {
-                break;
+        timeout: Duration,
+    ) -> Result<Option<WalRecord>, WalReadError> {
+        let mut from = self.run_up(position.lsn);
+        loop {
+            let (record, after_another) = self.first_record(position, from, timeout).await?;
+            if record.is_none() || after_another {
+                return Ok(record);
             }
-            from = self.earlier(position.timeline, begin)?;
+            let Some(earlier) = self.earlier(position.timeline, from)? else { return Ok(record) };
+            from = earlier;
         }
-        Ok(found)
     }
 
-    /// Finds that record by reading from `from` on. Also returns whether there was an earlier record, with which it was
-    /// compared.
+    /// Reads from `from` on and finds the first record at or after `position`. Also returns whether an
+    /// earlier record was read, against which `pg_waldump` has validated it.
     async fn first_record(
         &self,
         position: Position,
         from: Lsn,
-        bound: Duration,
-    ) -> Result<(Option<Record>, bool), WalReadError> {
-        let files = self.files(position.timeline, from).map_err(|source| self.failed(source))?;
-        let Some(Files { first, last, end }) = files else {
-            return Ok((None, false));
-        };
-        // Name the first file. Otherwise the program reads the size of segments from any file, and fails if that was
-        // created in advance and has no content.
-        let program = Program::new(&self.program)
-            .option("--path", &self.wal)
-            .option("--start", from.to_string())
-            .option("--end", end.to_string())
-            .arg(first)
-            .arg(last);
+        timeout: Duration,
+    ) -> Result<(Option<WalRecord>, bool), WalReadError> {
+        let Some(program) = self.program(position.timeline, from, None)? else { return Ok((None, false)) };
         let failed = |source| ProgramError::Run { program: program.name(), source };
         let work = async {
             let mut child =
@@ -133,29 +119,26 @@ impl WalReader {
                 }
                 after_another = true;
             }
-            let mut said = String::new();
-            err.read_to_string(&mut said).await.map_err(failed)?;
+            let mut stderr_text = String::new();
+            err.read_to_string(&mut stderr_text).await.map_err(failed)?;
             let status = child.wait().await.map_err(failed)?;
-            // The program ends with an error if WAL ends before the last file does.
-            if !status.success() && !is_end_of_log(&said) {
-                let stderr = said.trim().to_owned();
+            // `pg_waldump` exits with an error if WAL ends before the end of the last file.
+            if !status.success() && !is_end_of_log(&stderr_text) {
+                let stderr = stderr_text.trim().to_owned();
                 return Err(ProgramError::Failed { program: program.name(), status, stderr }.into());
             }
             Ok((None, after_another))
         };
-        match tokio::time::timeout(bound, work).await {
-            Ok(result) => result,
-            Err(_) => {
-                Err(ProgramError::Timeout { program: program.name(), bound, stderr: String::new() }.into())
-            }
-        }
+        tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| {
+            Err(ProgramError::Timeout { program: program.name(), timeout, stderr: String::new() }.into())
+        })
     }
 
-    /// Finds the end of WAL after `position`, which must be between two records, on its timeline.
-    pub async fn end_after(&self, position: Position, bound: Duration) -> Result<Lsn, WalReadError> {
+    /// Finds the end of WAL on the timeline of `position`, which must be a record boundary.
+    pub async fn end_after(&self, position: Position, timeout: Duration) -> Result<Lsn, WalReadError> {
         let mut from = self.run_up(position.lsn);
         loop {
-            let Some((first, end)) = self.range(position.timeline, from, bound).await? else {
+            let Some((first, end)) = self.range(position.timeline, from, timeout).await? else {
                 return Ok(position.lsn);
             };
             match self.earlier(position.timeline, from)? {
@@ -169,8 +152,8 @@ impl WalReader {
         Lsn(position.0.saturating_sub(RUN_UP).max(self.segment.start(position).0))
     }
 
-    /// Where to begin if there was no record between `from` and the position: at the beginning of the segment, or of
-    /// the previous one. `None` if WAL of this timeline begins at `from`.
+    /// Returns the next earlier position to read from: the start of the segment of `from`, or else the start
+    /// of the previous segment. `None` if this timeline has no WAL before `from`.
     fn earlier(&self, timeline: Timeline, from: Lsn) -> Result<Option<Lsn>, WalReadError> {
         let start = self.segment.start(from);
         if start < from {
@@ -182,47 +165,43 @@ impl WalReader {
         Ok(there.then_some(before))
     }
 
-    /// Finds the end of WAL by reading only from the segment that has `received`, the last received position. `None` if
-    /// no record starts in that segment before `received`.
-    pub async fn end_near(&self, received: Position, bound: Duration) -> Result<Option<Lsn>, WalReadError> {
+    /// Finds the end of WAL quickly, by reading only from the segment of the last received position on.
+    /// `None` if no record starts in that segment before `received`.
+    pub async fn end_near(&self, received: Position, timeout: Duration) -> Result<Option<Lsn>, WalReadError> {
         let from = self.segment.start(received.lsn);
-        let read = self.range(received.timeline, from, bound).await?;
+        let read = self.range(received.timeline, from, timeout).await?;
         Ok(read.filter(|(first, _)| *first < received.lsn).map(|(_, end)| end))
     }
 
-    /// Finds the end of WAL on the timeline of `position`, also if the files end before that position. `None` if the
-    /// timeline has no record here.
-    pub async fn end_around(&self, position: Position, bound: Duration) -> Result<Option<Lsn>, WalReadError> {
+    /// Finds the end of WAL on the timeline of `position`, even if the files end before that position. `None`
+    /// if there is no local record on that timeline.
+    pub async fn end_around(
+        &self,
+        position: Position,
+        timeout: Duration,
+    ) -> Result<Option<Lsn>, WalReadError> {
         let segments = self.list_segments().map_err(WalReadError::Files)?;
         let (timeline, last) = (position.timeline, self.segment.segment(position.lsn));
         for (_, number) in segments.range((timeline, 0)..=(timeline, last)).rev() {
-            if let Some((_, end)) = self.range(timeline, Lsn(number * self.segment.bytes()), bound).await? {
+            if let Some((_, end)) = self.range(timeline, Lsn(number * self.segment.bytes()), timeout).await? {
                 return Ok(Some(end));
             }
         }
         Ok(None)
     }
 
-    /// The start of the first record at or after `from`, and the end of the last valid one. `None` if there is no
-    /// record.
+    /// The start of the first record at or after `from`, and the end of the last valid one. `None` if there
+    /// is no record.
     async fn range(
         &self,
         timeline: Timeline,
         from: Lsn,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<Option<(Lsn, Lsn)>, WalReadError> {
-        let files = self.files(timeline, from).map_err(|source| self.failed(source))?;
-        let Some(Files { first, last, end }) = files else { return Ok(None) };
-        // With `--stats`, the program prints only a summary, so it is as fast as the disk. The range may be of any
-        // length, so `bound` counts only while the program does nothing.
-        let program = Program::new(&self.program)
-            .option("--path", &self.wal)
-            .option("--start", from.to_string())
-            .option("--end", end.to_string())
-            .arg("--stats")
-            .arg(first)
-            .arg(last);
-        let finished = program.run_to_any_end(|pid| Sample::of_program(pid, bound), |_| {}).await?;
+        // With `--stats`, `pg_waldump` prints only a summary, so it is as fast as the disk. The range can
+        // have any length, so the timeout applies only to time without progress.
+        let Some(program) = self.program(timeline, from, Some("--stats"))? else { return Ok(None) };
+        let finished = program.run_to_any_end(|pid| Sample::of_program(pid, timeout), |_| {}).await?;
         if !finished.status.success() && !is_end_of_log(&finished.stderr) {
             let (status, stderr) = (finished.status, finished.stderr);
             return Err(ProgramError::Failed { program: program.name(), status, stderr }.into());
@@ -230,16 +209,36 @@ impl WalReader {
         Ok(parse_range(&String::from_utf8_lossy(&finished.stdout)))
     }
 
-    fn failed(&self, source: std::io::Error) -> ProgramError {
-        ProgramError::Run { program: self.program.display().to_string(), source }
+    /// Builds the `pg_waldump` command that reads all consecutive files from `from` on. `None` if there are
+    /// none.
+    fn program(
+        &self,
+        timeline: Timeline,
+        from: Lsn,
+        flag: Option<&str>,
+    ) -> Result<Option<PgProgram>, ProgramError> {
+        let failed = |source| ProgramError::Run { program: self.program.display().to_string(), source };
+        let Some(SegmentFiles { first, last, end }) = self.files(timeline, from).map_err(failed)? else {
+            return Ok(None);
+        };
+        let mut program = PgProgram::new(&self.program)
+            .option("--path", &self.wal)
+            .option("--start", from.to_string())
+            .option("--end", end.to_string());
+        if let Some(flag) = flag {
+            program = program.arg(flag);
+        }
+        // Name the first file. Otherwise `pg_waldump` reads the segment size from an arbitrary file, and
+        // fails if that file is preallocated and still empty.
+        Ok(Some(program.arg(first).arg(last)))
     }
 
-    /// Lists the files without a gap from that of `from` on. `None` if that file does not exist or has no content yet,
-    /// because segments are created in advance.
+    /// Finds the consecutive files that start with the segment of `from`. `None` if that segment is missing,
+    /// or is preallocated and still empty.
     ///
-    /// Without an exact end, the program would wait five seconds for the next file, and so would every seal at the end
-    /// of a segment.
-    fn files(&self, timeline: Timeline, from: Lsn) -> std::io::Result<Option<Files>> {
+    /// `pg_waldump` needs the exact end. Otherwise it would wait five seconds for the next file whenever WAL
+    /// ends at a segment boundary, and that would delay an election.
+    fn files(&self, timeline: Timeline, from: Lsn) -> std::io::Result<Option<SegmentFiles>> {
         let first = self.segment.file_name(timeline, from);
         if !self.has_header(&first)? {
             return Ok(None);
@@ -249,14 +248,14 @@ impl WalReader {
             start = Lsn(start.0.saturating_add(self.segment.bytes()));
             let next = self.segment.file_name(timeline, start);
             if !self.wal.join(&next).try_exists()? {
-                return Ok(Some(Files { first, last, end: start }));
+                return Ok(Some(SegmentFiles { first, last, end: start }));
             }
             last = next;
         }
     }
 
-    /// Whether the file exists and has content. Its first two bytes are then the magic number of a page, which is never
-    /// zero.
+    /// Whether the file exists and has been written to. A written segment starts with a page's magic number,
+    /// which is never zero.
     fn has_header(&self, name: &str) -> std::io::Result<bool> {
         let mut magic = [0; 2];
         let read = std::fs::File::open(self.wal.join(name))
@@ -269,18 +268,18 @@ impl WalReader {
         }
     }
 
-    /// The end of WAL of a primary that was stopped cleanly: the *end* of its shutdown checkpoint record. The control
-    /// file has only its start (P23).
+    /// The end of WAL of a primary that was stopped cleanly: the *end* of its shutdown checkpoint record. The
+    /// control file has only its start (P23).
     pub async fn shutdown_end(
         &self,
         control: &ControlData,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<Position, WalReadError> {
         if control.state != ClusterState::ShutDown {
             return Err(WalReadError::NotShutDown(control.state.clone()));
         }
         let at = Position { timeline: control.timeline, lsn: control.checkpoint };
-        match self.record_at_or_after(at, bound).await? {
+        match self.record_at_or_after(at, timeout).await? {
             Some(record)
                 if record.start == control.checkpoint
                     && record.description.starts_with("CHECKPOINT_SHUTDOWN") =>
@@ -291,8 +290,8 @@ impl WalReader {
         }
     }
 
-    /// Whether the WAL between `replayed` and `received` is only the beginning of a record (P9). The receive position
-    /// can then stay above the replay position for ever.
+    /// Whether the WAL between `replayed` and `received` is only the beginning of a record (P9). The receive
+    /// position can then stay above the replay position forever.
     ///
     /// False if the record is complete, or if the file cannot be read.
     pub fn is_partial_record(&self, timeline: Timeline, replayed: Lsn, received: Lsn) -> bool {
@@ -327,8 +326,8 @@ impl WalReader {
     }
 }
 
-/// Whether the errors of the program mean that it has read all valid records.
-fn is_end_of_log(said: &str) -> bool {
+/// Whether this stderr of `pg_waldump` means that it has read all valid records.
+fn is_end_of_log(stderr_text: &str) -> bool {
     [
         "could not find a valid record after",
         "error in WAL record at",
@@ -338,20 +337,21 @@ fn is_end_of_log(said: &str) -> bool {
         "invalid magic number",
     ]
     .iter()
-    .any(|text| said.contains(text))
-        && !said.contains("Permission denied")
+    .any(|text| stderr_text.contains(text))
+        && !stderr_text.contains("Permission denied")
 }
 
-/// Parses `WAL statistics between 0/15000B8 and 0/1B358A8:`, which has the start of the first record and the end of the
-/// last one.
+/// Parses `WAL statistics between 0/15000B8 and 0/1B358A8:`, which has the start of the first record and the
+/// end of the last one.
 fn parse_range(text: &str) -> Option<(Lsn, Lsn)> {
     let range = text.lines().find_map(|line| line.strip_prefix("WAL statistics between "))?;
     let (start, end) = range.trim_end_matches(':').split_once(" and ")?;
     Some((start.parse().ok()?, end.parse().ok()?))
 }
 
-/// Parses `rmgr: XLOG  len (rec/tot):  114/  114, tx: 0, lsn: 0/01000028, prev 0/00000000, desc: CHECKPOINT_SHUTDOWN …`
-fn parse_record(line: &str, segment: SegmentSize) -> Option<Record> {
+/// Parses `rmgr: XLOG  len (rec/tot):  114/  114, tx: 0, lsn: 0/01000028, prev 0/00000000, desc:
+/// CHECKPOINT_SHUTDOWN …`
+fn parse_record(line: &str, segment: SegmentSize) -> Option<WalRecord> {
     let rest = line.strip_prefix("rmgr: ")?;
     let (manager, rest) = rest.split_once("len (rec/tot):")?;
     let (lengths, rest) = rest.split_once(", tx:")?;
@@ -366,7 +366,7 @@ fn parse_record(line: &str, segment: SegmentSize) -> Option<Record> {
     if manager == "XLOG" && description.starts_with("SWITCH") {
         end = Lsn(end.0.next_multiple_of(segment.bytes()));
     }
-    Some(Record { start, end, manager, description })
+    Some(WalRecord { start, end, manager, description })
 }
 
 #[cfg(test)]
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn only_known_words_are_the_end_of_the_log() {
+    fn only_known_messages_mean_the_end_of_wal() {
         assert!(is_end_of_log("pg_waldump: error: could not find a valid record after 0/3000060"));
         assert!(is_end_of_log("pg_waldump: error: error in WAL record at 0/1: invalid record length at 0/2"));
         assert!(!is_end_of_log("pg_waldump: error: could not open file \"x\": Permission denied"));

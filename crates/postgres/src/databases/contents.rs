@@ -1,27 +1,28 @@
 //! Creates extensions and grants rights in a database whose owner is not trusted.
 //!
-//! The session is the superuser's, so it must not run code of the owner. GRANT runs none. A trusted extension is
-//! created with the owner's rights. The script of any other extension has the superuser's rights and uses whatever is
-//! in its schema, so that schema must belong to the superuser, unless the resource names one. Tested by
-//! `tests/servers/databases.rs`.
+//! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. A
+//! trusted extension is created with the owner's rights. The script of an untrusted extension runs as the
+//! superuser and may use any object in its schema, so that schema must belong to the superuser, unless the
+//! resource names a schema. Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
 
 use super::registry::Registry;
 use super::{DatabasesError, ObjectKind, in_transaction, make_commit_wait};
 use crate::quoting::quote_identifier;
-use crate::session::{Session, SqlError, column};
+use crate::roles::role_exists;
+use crate::session::{Session, column};
 use crate::settings::SUPERUSER;
 
 /// The schema for extensions that PostgreSQL does not trust.
 const EXTENSIONS: &str = "extensions";
-/// The schema for all other extensions, and for the tables that grants concern.
+/// The schema for trusted extensions, and the only one whose tables the grants cover.
 const PUBLIC: &str = "public";
 
-/// PostgreSQL's name for all roles, even if it is quoted. No role can have it.
-const EVERYBODY: &str = "public";
+/// Means all roles in `GRANT`, even if it is quoted. No real role can have this name.
+const ALL_ROLES: &str = "public";
 
-/// If PostgreSQL crashes this often in a row while it creates an extension, the extension counts as the cause.
+/// After this many consecutive crashes while creating an extension, the extension is not tried again.
 pub(super) const MAX_CRASHES: u8 = 3;
 
 /// What a resource wants to have inside a database.
@@ -44,7 +45,6 @@ impl DatabaseContents {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extension {
     pub name: String,
-    /// Its schema, if the resource names one.
     pub schema: Option<String>,
 }
 
@@ -56,8 +56,9 @@ pub enum Access {
     Write,
 }
 
-/// Creates missing extensions, and grants and revokes what has changed in the resource since the last time. `session`
-/// must be connected to the database itself, which [`super::ensure_database`] has created for `uid`.
+/// Creates missing extensions, and applies the changes to the resource's grants since the last call.
+/// `session` must be connected to the database itself, which [`super::ensure_database`] has created for
+/// `uid`.
 pub async fn ensure_contents(
     session: &Session,
     uid: &str,
@@ -71,12 +72,12 @@ pub async fn ensure_contents(
             continue;
         };
         let name = &extension.name;
-        if begun.get(name).is_some_and(|ends| *ends >= MAX_CRASHES) {
-            return Err(DatabasesError::Ends(name.clone()));
+        if begun.get(name).is_some_and(|crashes| *crashes >= MAX_CRASHES) {
+            return Err(DatabasesError::CrashingExtension(name.clone()));
         }
         count_attempts(session, uid, database, |begun| *begun.entry(name.clone()).or_default() += 1).await?;
         let outcome = session.batch("create an extension", &make).await;
-        // Reset the count. If this write succeeds, PostgreSQL did not crash.
+        // PostgreSQL did not crash if this write succeeds, so reset the count even after an error.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
         outcome?;
@@ -85,8 +86,8 @@ pub async fn ensure_contents(
     in_transaction(session, update_grants(session, uid, database, &contents.grants)).await
 }
 
-/// Updates the counts of failed attempts to create extensions. The registry keeps them across failovers; otherwise each
-/// new leader would try again and crash in the same way.
+/// Updates the counts of unfinished attempts to create extensions. The registry keeps them across failovers,
+/// because otherwise each new leader would try again and crash in the same way.
 async fn count_attempts(
     session: &Session,
     uid: &str,
@@ -141,18 +142,20 @@ async fn creation_statement(
             Some(EXTENSIONS)
         }
     };
-    let place = schema.map(quote_identifier).transpose()?;
-    let place = place.map(|schema| format!(" SCHEMA {schema}")).unwrap_or_default();
-    let make = format!("CREATE EXTENSION IF NOT EXISTS {}{place}", quote_identifier(name)?);
+    let schema_clause = schema.map(quote_identifier).transpose()?;
+    let schema_clause = schema_clause.map(|schema| format!(" SCHEMA {schema}")).unwrap_or_default();
+    let make = format!("CREATE EXTENSION IF NOT EXISTS {}{schema_clause}", quote_identifier(name)?);
     Ok(Some(if trusted {
-        // `SET LOCAL` ends with the transaction, so that the session has the superuser's rights again in any case.
+        // `SET LOCAL` ends with the transaction, so that the session has the superuser's rights again in any
+        // case.
         format!("SET LOCAL ROLE {}; {make}", quote_identifier(&owner)?)
     } else {
         make
     }))
 }
 
-/// Creates the schema for untrusted extensions. Everybody may use its content, but only superusers can add to it.
+/// Creates the schema for untrusted extensions. All roles may use its objects, but only superusers can add
+/// any.
 async fn ensure_extensions_schema(session: &Session) -> Result<(), DatabasesError> {
     const WHAT: &str = "find the schema of extensions";
     const QUERY: &str =
@@ -192,7 +195,7 @@ async fn update_grants(
     let stays = |role: &str| same_owner && wanted.get(role) == entry.grants.get(role);
     let mut statements = Vec::new();
     for role in entry.grants.keys().filter(|role| !stays(role)) {
-        if role == EVERYBODY || role_exists(session, role).await? {
+        if role == ALL_ROLES || role_exists(session, role).await? {
             statements.extend(revoke_statements(session, before.as_deref(), role).await?);
         }
     }
@@ -202,11 +205,6 @@ async fn update_grants(
     session.batch("change rights on tables", &statements.join("; ")).await?;
     entry.grants.clone_from(wanted);
     registry.claim(session, uid, entry).await
-}
-
-async fn role_exists(session: &Session, role: &str) -> Result<bool, SqlError> {
-    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)";
-    session.value("find a role", QUERY, &[&role]).await
 }
 
 /// Statements that grant rights on existing tables, and on those that the owner creates later.
@@ -226,8 +224,8 @@ fn grant_statements(owner: &str, role: &str, access: Access) -> Result<Vec<Strin
     ])
 }
 
-/// Statements that revoke all rights of a role. They skip the role's own objects, where it would lose its rights as the
-/// owner. `PUBLIC` keeps `USAGE` on the schema, as PostgreSQL grants it by default.
+/// Statements that revoke all rights of a role. They skip objects that the role owns, because it would lose
+/// its owner's rights on them. `PUBLIC` keeps `USAGE` on the schema, which PostgreSQL grants by default.
 async fn revoke_statements(
     session: &Session,
     owner: Option<&str>,

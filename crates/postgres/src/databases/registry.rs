@@ -1,9 +1,10 @@
-//! Records which role or database belongs to which resource, as JSON in the comment of a role that cannot log in.
+//! Records which role or database belongs to which resource, as JSON in the comment of a role that cannot log
+//! in.
 //!
-//! This comment is replicated, and changes in one transaction with the objects. Comments on the objects themselves
-//! belong to users, and a table would be part of their dumps. `pg_dumpall` copies the comment, so it has the system
-//! identifier of its database. Everybody can read it, so it must not contain anything against which passwords can be
-//! tried.
+//! This comment is replicated, and changes in the same transaction as the objects. Comments on the objects
+//! themselves belong to users, and a table would show up in their dumps. `pg_dumpall` copies the comment to
+//! other clusters, so the registry includes the system identifier of its own cluster. Every role can read the
+//! comment, so it must contain nothing that allows guessing passwords offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,29 +22,30 @@ pub(crate) const REGISTRY_ROLE: &str = "matriarch_resources";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Registry {
     system: String,
-    objects: BTreeMap<String, Entry>,
+    objects: BTreeMap<String, RegistryEntry>,
     #[serde(skip)]
     role_exists: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(super) struct RegistryEntry {
     pub(super) kind: ObjectKind,
     pub(super) name: String,
     /// `None` while a database is being created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) oid: Option<u32>,
-    /// Whether the role could log in when it was last changed for the resource.
+    /// The value of `LOGIN` that was last applied for the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) login: Option<bool>,
-    /// The salt of the last password that was applied. It is no secret, because every client that begins a login gets
-    /// it.
+    /// The salt of the last applied password. It is not secret, because the server sends it to every client
+    /// that starts a login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
-    /// The roles of which this one was made a member.
+    /// The memberships that were granted for the resource.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The owner at creation. Later, the owner whose future tables are covered by `grants`.
+    /// The owner that the database was created with or, once there are `grants`, the owner whose future
+    /// tables they cover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.
@@ -55,7 +57,7 @@ pub(super) struct Entry {
     pub(super) begun: BTreeMap<String, u8>,
 }
 
-impl Entry {
+impl RegistryEntry {
     pub(super) fn new(kind: ObjectKind, name: &str, oid: Option<u32>) -> Self {
         Self {
             kind,
@@ -72,7 +74,7 @@ impl Entry {
 }
 
 impl Registry {
-    /// Reads the registry. One that a dump has copied from another database counts as empty.
+    /// Reads the registry. A registry that was restored from a dump of another cluster counts as empty.
     pub(super) async fn read(session: &Session) -> Result<Self, SqlError> {
         const WHAT: &str = "read which resource a role or database belongs to";
         const QUERY: &str =
@@ -87,35 +89,38 @@ impl Registry {
     }
 
     /// The entry of a resource if its object has this kind and name.
-    pub(super) fn of(&self, uid: &str, kind: ObjectKind, name: &str) -> Option<&Entry> {
+    pub(super) fn of(&self, uid: &str, kind: ObjectKind, name: &str) -> Option<&RegistryEntry> {
         self.objects.get(uid).filter(|entry| entry.kind == kind && entry.name == name)
     }
 
     /// Whether the role's present password was set for a resource rather than by SQL.
-    pub(super) fn set_password(&self, oid: u32, stored: &str) -> bool {
+    pub(super) fn is_password_from_resource(&self, oid: u32, stored: &str) -> bool {
         let salt = Verifier::parse(stored).map(|verifier| verifier.salt_text());
-        let of_role = |entry: &&Entry| entry.kind == ObjectKind::Role && entry.oid == Some(oid);
+        let of_role = |entry: &&RegistryEntry| entry.kind == ObjectKind::Role && entry.oid == Some(oid);
         salt.is_some() && self.objects.values().filter(of_role).any(|entry| entry.password == salt)
     }
 
-    /// Records that the object belongs to this resource and to no other. Does not write if that is recorded already.
+    /// Records that the object belongs to this resource and to no other. Does not write if that is recorded
+    /// already.
     pub(super) async fn claim(
         &mut self,
         session: &Session,
         uid: &str,
-        entry: Entry,
+        entry: RegistryEntry,
     ) -> Result<(), DatabasesError> {
-        let others = self.objects.len();
-        self.objects.retain(|by, there| by == uid || there.kind != entry.kind || there.name != entry.name);
-        if others == self.objects.len() && self.objects.get(uid) == Some(&entry) {
+        let entries_before = self.objects.len();
+        self.objects.retain(|owner_uid, there| {
+            owner_uid == uid || there.kind != entry.kind || there.name != entry.name
+        });
+        if entries_before == self.objects.len() && self.objects.get(uid) == Some(&entry) {
             return Ok(());
         }
         self.objects.insert(uid.to_owned(), entry);
         self.write(session).await
     }
 
-    /// Records that the resource has no object. Writes even if that is recorded already, because an earlier commit may
-    /// not have reached any standby, and only a later commit proves that it has.
+    /// Records that the resource has no object. Writes even if the entry is already gone, because the commit
+    /// that removed it may not have reached a standby. Waiting for a later commit proves that it has.
     pub(super) async fn forget(&mut self, session: &Session, uid: &str) -> Result<(), DatabasesError> {
         self.objects.remove(uid);
         if self.role_exists { self.write(session).await } else { Ok(()) }

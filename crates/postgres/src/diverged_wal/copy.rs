@@ -1,21 +1,21 @@
-//! Copies, lists and compares kept directories.
+//! Copies diverged WAL into a directory of its own, and lists such directories.
 //!
-//! A copy is written to a hidden directory: each file is flushed, the manifest comes last, and one rename completes it.
-//! So a directory under its final name is always complete.
+//! A copy is written to a hidden directory. Each file is flushed, the manifest is written last, and one
+//! rename completes the copy. So a directory with its final name is always complete.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, File, FileType};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ha::{Lsn, Position, Timeline};
 
-use super::{KeptContents, KeptDirectory, LogFile, MANIFEST, Manifest, is_written, name_of};
-use crate::durable::{self, DurableError};
+use super::{KeptContents, KeptDirectory, LogFile, MANIFEST, Manifest};
+use crate::durable::{self, DurableError, list_entries};
 use crate::durable_file::DurableFile;
 use crate::layout::{Layout, private_directory};
-use crate::volume::VolumeSpace;
+use crate::volume::{VolumeSpace, bytes_below};
 use crate::wal::SegmentSize;
 
 const HIDDEN: &str = ".partial";
@@ -36,7 +36,8 @@ pub(super) fn keep(
     let mut segments = diverged(&wal, size, fork)?;
     let Some(first) = segments.first().map(|s| (s.timeline, s.start)) else { return Ok(None) };
     if fork.is_none() {
-        // The fork is unknown. Begin with the newest segments, because only this member has them.
+        // Without a known fork, copy the newest segments first, because they are the most likely to have
+        // diverged.
         segments.reverse();
     }
     let histories = histories(&wal, fork)?;
@@ -44,7 +45,9 @@ pub(super) fn keep(
     private_directory(&base)?;
     durable::remove_tree(&base.join(HIDDEN))?;
     let before = list(layout)?;
-    let name = name_of(fork, first);
+    // The directory is named after the fork or, if that is unknown, after the oldest segment.
+    let (timeline, lsn) = fork.map_or(first, |fork| (fork.timeline, fork.lsn));
+    let name = format!("{:08X}-{:016X}", timeline.0, lsn.0);
     for kept in before.iter().filter(|kept| kept.name.starts_with(&name)) {
         if let KeptContents::Log(manifest) = &kept.contents
             && covers(&kept.path, manifest, &wal, &segments)?
@@ -58,7 +61,7 @@ pub(super) fn keep(
     let mut room = limit.saturating_sub(used).min(VolumeSpace::of(&base)?.free / 2);
     let mut manifest =
         Manifest { fork, files: Vec::new(), left_out: Vec::new(), limit, kept_at: seconds_now() };
-    // Histories come first: they are small, and without them the segments cannot be understood.
+    // History files come first, because they are small and the segments cannot be interpreted without them.
     for file in histories.into_iter().chain(segments.into_iter().map(|s| s.file)) {
         if manifest.left_out.is_empty() && file.bytes <= room {
             room -= file.bytes;
@@ -73,7 +76,7 @@ pub(super) fn keep(
         copy(&wal.join(&file.name), &hidden.join(&file.name))?;
     }
     let stored = DurableFile::new(hidden.join(MANIFEST)).store(&manifest);
-    stored.map_err(|error| failed("write the list of", &hidden)(io::Error::other(error)))?;
+    stored.map_err(|error| DurableError::at("write the list of", &hidden)(io::Error::other(error)))?;
     durable::sync_directory(&hidden)?;
     let (name, path) = free_name(&base, &name);
     durable::rename(&hidden, &path)?;
@@ -82,7 +85,7 @@ pub(super) fn keep(
 
 pub(super) fn list(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> {
     let mut found = Vec::new();
-    for (name, path) in directories(&layout.diverged_wal())? {
+    for (name, path) in list_entries(&layout.diverged_wal(), FileType::is_dir)? {
         if name == HIDDEN {
             continue;
         }
@@ -95,7 +98,7 @@ pub(super) fn list(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> 
     }
     let replaced = layout.diverged_data();
     let prefix = replaced.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    for (name, path) in directories(layout.volume())? {
+    for (name, path) in list_entries(layout.volume(), FileType::is_dir)? {
         let rest = name.strip_prefix(&prefix);
         if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.')) {
             found.push(KeptDirectory {
@@ -112,16 +115,15 @@ pub(super) fn list(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> 
 
 fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec<Segment>, DurableError> {
     let mut found = Vec::new();
-    for (name, path) in files(wal)? {
+    for (name, path) in list_entries(wal, FileType::is_file)? {
         let plain = name.strip_suffix(".partial").unwrap_or(&name);
         let Some((timeline, number)) = size.parse_file_name(plain) else { continue };
         let Some(start) = number.checked_mul(size.bytes()).map(Lsn) else { continue };
         let beyond = fork.is_none_or(|fork| {
             timeline > fork.timeline || timeline == fork.timeline && number >= size.segment(fork.lsn)
         });
-        let look = failed("read", &path);
-        if beyond && is_written(&path, start).map_err(look)? {
-            let bytes = fs::metadata(&path).map_err(failed("look at", &path))?.len();
+        if beyond && is_written(&path, start).map_err(DurableError::at("read", &path))? {
+            let bytes = fs::metadata(&path).map_err(DurableError::at("look at", &path))?.len();
             found.push(Segment { timeline, start, file: LogFile { name, bytes } });
         }
     }
@@ -129,12 +131,24 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
+/// Whether the file starts with a page of the segment at `start`. A recycled or preallocated segment does
+/// not.
+fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
+    let mut header = [0; 16];
+    match File::open(path)?.read_exact(&mut header) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
+        other => other?,
+    }
+    // XLogPageHeaderData: magic (2 bytes), flags (2), timeline (4), address of the page (8).
+    Ok(!header.starts_with(&[0, 0]) && header.ends_with(&start.0.to_le_bytes()))
+}
+
 fn histories(wal: &Path, fork: Option<Position>) -> Result<Vec<LogFile>, DurableError> {
     let mut found = Vec::new();
-    for (name, path) in files(wal)? {
+    for (name, path) in list_entries(wal, FileType::is_file)? {
         let timeline = name.strip_suffix(".history").and_then(|hex| u32::from_str_radix(hex, 16).ok());
         if timeline.is_some_and(|t| fork.is_none_or(|fork| Timeline(t) > fork.timeline)) {
-            let bytes = fs::metadata(&path).map_err(failed("look at", &path))?.len();
+            let bytes = fs::metadata(&path).map_err(DurableError::at("look at", &path))?.len();
             found.push(LogFile { name, bytes });
         }
     }
@@ -142,7 +156,7 @@ fn histories(wal: &Path, fork: Option<Position>) -> Result<Vec<LogFile>, Durable
     Ok(found)
 }
 
-/// Whether an earlier copy already has everything that is diverged now.
+/// Whether an earlier copy has each of these segments with the same content, or lists it as left out.
 fn covers(kept: &Path, manifest: &Manifest, wal: &Path, segments: &[Segment]) -> Result<bool, DurableError> {
     let names: BTreeSet<&str> = manifest.files.iter().map(|f| f.name.as_str()).collect();
     let left_out: BTreeSet<&str> = manifest.left_out.iter().map(|f| f.name.as_str()).collect();
@@ -150,48 +164,40 @@ fn covers(kept: &Path, manifest: &Manifest, wal: &Path, segments: &[Segment]) ->
         if left_out.contains(file.name.as_str()) {
             continue;
         }
-        if !names.contains(file.name.as_str()) || !same(&kept.join(&file.name), &wal.join(&file.name))? {
+        if !names.contains(file.name.as_str())
+            || !has_same_content(&kept.join(&file.name), &wal.join(&file.name))?
+        {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn same(one: &Path, other: &Path) -> Result<bool, DurableError> {
+fn has_same_content(one: &Path, other: &Path) -> Result<bool, DurableError> {
     let open = |path: &Path| match File::open(path) {
-        Ok(file) => Ok(Some(io::BufReader::with_capacity(1 << 16, file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed("read", path)(error)),
+        opened => opened.map(Some).map_err(DurableError::at("read", path)),
     };
-    let (Some(mut left), Some(mut right)) = (open(one)?, open(other)?) else { return Ok(false) };
-    let (mut a, mut b) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let read_chunk = |file: &File, path: &Path| {
+        let mut chunk = Vec::with_capacity(1 << 16);
+        file.take(1 << 16).read_to_end(&mut chunk).map(|_| chunk).map_err(DurableError::at("read", path))
+    };
+    let (Some(left), Some(right)) = (open(one)?, open(other)?) else { return Ok(false) };
     loop {
-        let read = fill(&mut left, &mut a).map_err(failed("read", one))?;
-        let other_read = fill(&mut right, &mut b).map_err(failed("read", other))?;
-        if read != other_read || a.get(..read) != b.get(..read) {
+        let chunk = read_chunk(&left, one)?;
+        if chunk != read_chunk(&right, other)? {
             return Ok(false);
         }
-        if read == 0 {
+        if chunk.is_empty() {
             return Ok(true);
         }
     }
 }
 
-fn fill(source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-        match source.read(rest)? {
-            0 => break,
-            read => filled += read,
-        }
-    }
-    Ok(filled)
-}
-
 /// Copies a file durably. `fs::copy` shares the blocks if the file system can.
 fn copy(from: &Path, to: &Path) -> Result<(), DurableError> {
-    fs::copy(from, to).map_err(failed("copy", from))?;
-    File::open(to).and_then(|file| file.sync_all()).map_err(failed("fsync", to))
+    fs::copy(from, to).map_err(DurableError::at("copy", from))?;
+    File::open(to).and_then(|file| file.sync_all()).map_err(DurableError::at("fsync", to))
 }
 
 fn free_name(base: &Path, name: &str) -> (String, PathBuf) {
@@ -207,49 +213,6 @@ fn free_name(base: &Path, name: &str) -> (String, PathBuf) {
 
 fn seconds_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
-/// Names, paths and types of the entries of a directory; empty if there is no such directory.
-fn entries(path: &Path) -> Result<Vec<(String, PathBuf, fs::FileType)>, DurableError> {
-    let mut found = Vec::new();
-    let listing = match fs::read_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
-        other => other.map_err(failed("list", path))?,
-    };
-    for entry in listing {
-        let entry = entry.map_err(failed("list", path))?;
-        let kind = entry.file_type().map_err(failed("look at", path))?;
-        found.push((entry.file_name().to_string_lossy().into_owned(), entry.path(), kind));
-    }
-    Ok(found)
-}
-
-fn files(path: &Path) -> Result<impl Iterator<Item = (String, PathBuf)>, DurableError> {
-    Ok(entries(path)?.into_iter().filter(|(_, _, kind)| kind.is_file()).map(|(name, path, _)| (name, path)))
-}
-
-fn directories(path: &Path) -> Result<impl Iterator<Item = (String, PathBuf)>, DurableError> {
-    Ok(entries(path)?.into_iter().filter(|(_, _, kind)| kind.is_dir()).map(|(name, path, _)| (name, path)))
-}
-
-/// The size of all files below a directory. A running server may delete some meanwhile.
-pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
-    let mut sum = 0_u64;
-    for (_, path, kind) in entries(path)? {
-        sum += if kind.is_dir() {
-            bytes_below(&path)?
-        } else {
-            match fs::symlink_metadata(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-                other => other.map_err(failed("look at", &path))?.len(),
-            }
-        };
-    }
-    Ok(sum)
-}
-
-fn failed<'a>(step: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DurableError + use<'a> {
-    move |source| DurableError { step, path: path.to_owned(), source }
 }
 
 #[cfg(test)]
@@ -284,7 +247,7 @@ mod tests {
     const FORK: Option<Position> = Some(Position { timeline: Timeline(1), lsn: Lsn(3 * SIZE + 0x100) });
 
     #[test]
-    fn the_log_from_the_fork_on_is_kept_once_and_until_it_is_let_go() {
+    fn wal_from_the_fork_on_is_copied_once() {
         let (_volume, layout) = volume();
         assert!(list(&layout).unwrap().is_empty());
         let kept = keep(&layout, size(), FORK, u64::MAX).unwrap().unwrap();
@@ -311,13 +274,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn the_manifest_lists_files_that_exceed_the_limit() {
         let (_volume, layout) = volume();
         let kept = keep(&layout, size(), FORK, SIZE + 4096).unwrap().unwrap();
         let KeptContents::Log(manifest) = &kept.contents else { panic!("{kept:?}") };
         assert!(!manifest.is_complete());
         assert_eq!((manifest.files.len(), manifest.left_out.len()), (2, 2), "{manifest:?}");
-        assert!(manifest.bytes() <= SIZE + 4096);
+        assert!(manifest.files.iter().map(|file| file.bytes).sum::<u64>() <= SIZE + 4096);
         // If the fork is unknown, the newest segment is copied first.
         let (_volume, layout) = volume();
         let kept = keep(&layout, size(), None, SIZE + 4096).unwrap().unwrap();

@@ -1,8 +1,8 @@
 //! Manages one physical replication slot for each member, on every member that can become the leader.
 //!
-//! It never drops a slot that is in use or that belongs to somebody else. On a standby nobody streams from the slots,
-//! so the agent advances them; otherwise they would keep WAL for ever. A slot that nobody uses must not hold back
-//! VACUUM. Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
+//! It never drops a slot that is in use or that a user has created. No member streams from the slots on a
+//! standby, so the agent advances them; otherwise they would retain WAL forever. An unused slot must not hold
+//! back VACUUM. Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Whether PostgreSQL has invalidated the slot, because its WAL exceeded `max_slot_wal_keep_size`. Such a slot is
-    /// useless.
+    /// Whether PostgreSQL has invalidated the slot, because its WAL exceeded `max_slot_wal_keep_size`. Such a
+    /// slot is useless.
     pub fn is_lost(&self) -> bool {
         self.status.as_deref() == Some("lost")
     }
@@ -54,17 +54,17 @@ SELECT slot_name::text, active, restart_lsn::text, wal_status, xmin IS NOT NULL
     Ok(found)
 }
 
-/// Creates the slots of these members that are missing or lost; they keep WAL from now on. Returns the members whose
-/// slots it has created.
+/// Creates the slots of these members that are missing or lost. A new slot reserves WAL immediately. Returns
+/// the members whose slots were created.
 pub async fn ensure_slots(
     session: &Session,
     members: &BTreeSet<Incarnation>,
 ) -> Result<BTreeSet<Incarnation>, SqlError> {
-    let there = slots(session).await?;
-    for slot in there.iter().filter(|slot| slot.is_lost() && members.contains(&slot.member)) {
+    let existing = slots(session).await?;
+    for slot in existing.iter().filter(|slot| slot.is_lost() && members.contains(&slot.member)) {
         drop_slot(session, slot.member).await?;
     }
-    let present = there.iter().filter(|slot| !slot.is_lost()).map(|slot| slot.member).collect();
+    let present = existing.iter().filter(|slot| !slot.is_lost()).map(|slot| slot.member).collect();
     let missing: BTreeSet<Incarnation> = members.difference(&present).copied().collect();
     for member in &missing {
         let name = ha::types::application_name(*member);
@@ -82,10 +82,11 @@ pub struct Dropped {
     pub in_use: BTreeSet<Incarnation>,
 }
 
-/// Drops the unused slots `m_…` of members not in `members`. Keeps logical slots and those of clones and users.
+/// Drops the unused slots `m_…` of members not in `members`. Keeps logical slots and those of clones and
+/// users.
 ///
-/// `members` must have all members of all electorates in the record, and those that are about to join, because a member
-/// without its slot may have to be cloned again.
+/// `members` must include every member of every electorate in the record, and all members that are about to
+/// join, because a member that loses its slot may have to be cloned again.
 pub async fn drop_slots_except(
     session: &Session,
     members: &BTreeSet<Incarnation>,
@@ -96,8 +97,8 @@ pub async fn drop_slots_except(
             continue;
         }
         let dropped = drop_slot(session, slot.member).await?;
-        let fate = if dropped { &mut outcome.dropped } else { &mut outcome.in_use };
-        fate.insert(slot.member);
+        let list = if dropped { &mut outcome.dropped } else { &mut outcome.in_use };
+        list.insert(slot.member);
     }
     Ok(outcome)
 }
@@ -132,8 +133,8 @@ SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
     }
 }
 
-/// Advances the slot of a member on a standby, because the member has flushed this WAL from the leader. Never moves a
-/// slot back, nor beyond what this server has replayed.
+/// On a standby, advances a member's slot to a position that the member has flushed from the leader. Never
+/// moves the slot backward, or beyond what this server has replayed.
 pub async fn advance_slot(session: &Session, member: Incarnation, to: Lsn) -> Result<(), SqlError> {
     const ADVANCE: &str = "\
 SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, pg_last_wal_replay_lsn()))

@@ -1,8 +1,8 @@
-//! Changes `synchronous_standby_names` and proves that the new value is in force (rule 7a, I7, P5).
+//! Changes `synchronous_standby_names` and proves that the new value is in effect (rule 7a, I7, P5).
 //!
-//! `SHOW` does not prove it: backends skip the wait according to a shared flag that only the checkpointer sets. The
-//! proof is a commit that is *seen* waiting. It is needed whenever commits did not wait before. Tested by
-//! `tests/servers/standby_names.rs`.
+//! `SHOW` is no proof, because backends decide whether to wait by a flag in shared memory that only the
+//! checkpointer updates. The proof is a commit that is *seen* waiting. It is needed whenever commits did not
+//! wait before the change. Tested by `tests/servers/standby_names.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::reload::{ReloadError, reload};
 use crate::session::{ConnectError, Session, SessionOptions, SqlError, column};
 use crate::settings::{Settings, SettingsError};
 
-/// Why the new names may not be in force.
+/// Why the new names may not be in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum NamesError {
     #[error("cannot write the names")]
@@ -25,23 +25,24 @@ pub enum NamesError {
     Sql(#[from] SqlError),
     #[error("cannot connect for the probe")]
     Connect(#[from] ConnectError),
-    #[error("no commit was seen waiting within {bound:?}: the names are not in force")]
-    NotInForce { bound: Duration },
+    #[error("no commit was seen waiting within {timeout:?}: the names are not in force")]
+    NotInForce { timeout: Duration },
 }
 
-/// Puts `settings.protocol.names` in force on a primary. `from` is the previous value, or [`Names::Unknown`].
+/// Applies `settings.protocol.names` on a primary. `from` is the previous value, or [`Names::Unknown`].
 ///
-/// If commits did not wait before, or that is unknown, it first sets the placeholder, proves that commits wait, and
-/// then sets the names. From one quorum to another, a write and a reload are enough: processes may use either of them
-/// for a while, and the record has both (§6). To make every walsender use the new names, end the walsenders afterwards.
+/// If commits may not have waited before, this first sets a placeholder name that no standby has, proves that
+/// commits wait, and then sets the real names. To change from one quorum to another, a write and a reload are
+/// enough: processes may use either quorum for a while, and the record lists both (§6). To make every
+/// walsender use the new names, terminate the walsenders afterwards.
 pub async fn put_in_force(
     layout: &Layout,
     session: &Session,
     settings: &Settings,
     from: &Names,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), NamesError> {
-    let deadline = Deadline::after(bound);
+    let deadline = Deadline::after(timeout);
     let waits = |names: &Names| matches!(names, Names::Placeholder | Names::Quorum { .. });
     if waits(&settings.protocol.names) && !waits(from) {
         let mut first = settings.clone();
@@ -66,16 +67,17 @@ async fn write_names(
     Ok(())
 }
 
-/// Proves that commits wait: makes one and sees it in the wait event `SyncRep`. The names must be the placeholder,
-/// which no standby satisfies.
+/// Proves that commits wait, by making a commit and seeing it in the wait event `SyncRep`. The names must be
+/// the placeholder, which no standby satisfies.
 ///
-/// The session of that commit is ended afterwards. The commit stays local, and nobody gets an acknowledgement (P4).
+/// The session of that commit is terminated afterwards, so the commit stays local and is never acknowledged
+/// (P4).
 pub async fn prove_commits_wait(
     layout: &Layout,
     session: &Session,
-    bound: Duration,
+    timeout: Duration,
 ) -> Result<(), NamesError> {
-    let deadline = Deadline::after(bound);
+    let deadline = Deadline::after(timeout);
     let options = SessionOptions {
         synchronous_commit: "on",
         statement_timeout: Duration::ZERO,
@@ -89,7 +91,7 @@ pub async fn prove_commits_wait(
         let pid: i32 = probe.value("name the probe", "SELECT pg_backend_pid()", &[]).await?;
         let commit = async {
             let emit = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')::text";
-            // Only the wait is a proof, not the answer.
+            // Ignore the result: if this commit returns at all, it was not seen waiting.
             let _ = probe.value::<String>("commit the probe", emit, &[]).await;
         };
         let seen = tokio::select! {
@@ -102,7 +104,7 @@ pub async fn prove_commits_wait(
         }
         deadline.sleep(Duration::from_millis(10)).await;
     }
-    Err(NamesError::NotInForce { bound })
+    Err(NamesError::NotInForce { timeout })
 }
 
 async fn is_seen_waiting(session: &Session, pid: i32, deadline: Deadline) -> Result<bool, SqlError> {

@@ -1,7 +1,7 @@
 //! Lists this server's walsenders and how far their standbys have flushed.
 //!
-//! A walsender belongs to a member only if its application name *and* its role have the same incarnation (I10). A NULL
-//! position means unknown (P14). Tested by `tests/servers/standby_names.rs`, too.
+//! A walsender belongs to a member only if its application name *and* its role have the same incarnation
+//! (I10). A NULL position means unknown (P14). Tested by `tests/servers/standby_names.rs`, too.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::session::{Session, SqlError, column, lsn_column};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Walsender {
     pub pid: i32,
-    /// The role with which it logged in; `None` if PostgreSQL does not show it.
+    /// The role that the standby logged in as; `None` if PostgreSQL does not show it.
     pub role: Option<String>,
     pub application_name: String,
     /// `None` for the Unix socket.
@@ -34,13 +34,13 @@ impl Walsender {
         (self.role.as_deref() == Some(self.application_name.as_str())).then_some(member)
     }
 
-    /// Whether it streams, rather than catches up or copies.
+    /// Whether the standby is streaming, as opposed to catching up or taking a base backup.
     pub fn is_streaming(&self) -> bool {
         self.state == "streaming"
     }
 }
 
-/// The incarnation in the name of a member's application, slot or role; `None` for any other name.
+/// Parses the incarnation from a member's application, slot or role name. `None` for any other name.
 pub fn member_of(name: &str) -> Option<Incarnation> {
     let hex = name.strip_prefix("m_")?;
     let canonical = hex.len() == 16 && hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
@@ -70,8 +70,8 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Ends the walsenders of these members, or of all. New ones use the present standby names from their start (§6).
-/// Returns the number of those that were ended.
+/// Terminates the walsenders of these members, or of all members, and returns their number. The walsenders
+/// that replace them use the current standby names from the start (§6).
 pub async fn end_walsenders(
     session: &Session,
     of: Option<&BTreeSet<Incarnation>>,

@@ -1,8 +1,8 @@
 //! Runs a script as the superuser in one database.
 //!
-//! The driver of the agent's other sessions can log statements and notices, so this session exchanges the few messages
-//! of the protocol itself. The script runs with the settings of its database, except those that would end a long
-//! statement or show statements to others. Tested by `tests/servers/script.rs`.
+//! `tokio-postgres` can log statements and notices, which may contain passwords, so this session speaks the
+//! wire protocol itself. The script runs with the settings of its database, except those that would cancel a
+//! long statement or reveal statements. Tested by `tests/servers/script.rs`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,13 +22,13 @@ use crate::settings::SUPERUSER;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// Keeps statements and their errors out of the server's log (even those that libraries such as `auto_explain` write),
-/// out of `pg_stat_statements`, and out of the postmaster's message about a crashed process.
+/// Keeps statements and their errors out of the server's log (even those that libraries such as
+/// `auto_explain` write), out of `pg_stat_statements`, and out of the postmaster's message about a crashed
+/// process.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
      -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=fatal -c log_statement=none \
      -c track_activities=off -c pg_stat_statements.track=none";
 
-/// Why a script failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     #[error("no session: the server refused it: {0}")]
@@ -36,7 +36,7 @@ pub enum RunError {
     #[error("no session within {0:?}")]
     Timeout(Duration),
     #[error("cannot connect to PostgreSQL")]
-    Connection(#[source] io::Error),
+    Connection(#[from] io::Error),
     #[error(
         "line {line}: the connection broke, perhaps since this statement needs more memory than there is"
     )]
@@ -49,20 +49,17 @@ pub enum RunError {
     Stalled { line: usize, stalled: Stalled },
 }
 
-/// The server's answer to a statement.
-enum Answer {
+enum StatementOutcome {
     Done { in_transaction: bool },
-    Refused(Refusal),
+    Refused(ErrorMessage),
 }
 
-/// An error message of the server.
-struct Refusal {
+struct ErrorMessage {
     message: String,
     /// The position in the statement, in characters from 1.
     position: Option<usize>,
 }
 
-/// A session for one script.
 #[derive(Debug)]
 pub struct ScriptSession {
     stream: UnixStream,
@@ -72,14 +69,14 @@ pub struct ScriptSession {
 
 impl ScriptSession {
     /// Connects to the member's own server.
-    pub async fn open(layout: &Layout, database: &str, bound: Duration) -> Result<Self, RunError> {
-        tokio::time::timeout(bound, Self::connect(layout, database))
+    pub async fn open(layout: &Layout, database: &str, timeout: Duration) -> Result<Self, RunError> {
+        tokio::time::timeout(timeout, Self::connect(layout, database))
             .await
-            .map_err(|_| RunError::Timeout(bound))?
+            .map_err(|_| RunError::Timeout(timeout))?
     }
 
     async fn connect(layout: &Layout, database: &str) -> Result<Self, RunError> {
-        let stream = UnixStream::connect(layout.socket()).await.map_err(RunError::Connection)?;
+        let stream = UnixStream::connect(layout.socket()).await?;
         let mut session = Self { stream, buffer: BytesMut::with_capacity(1024), process: 0 };
         let parameters = [
             ("user", SUPERUSER),
@@ -89,15 +86,15 @@ impl ScriptSession {
             ("options", OPTIONS),
         ];
         let mut message = BytesMut::new();
-        frontend::startup_message(parameters, &mut message).map_err(RunError::Connection)?;
-        session.stream.write_all(&message).await.map_err(RunError::Connection)?;
-        match session.answer().await.map_err(RunError::Connection)? {
-            Answer::Done { .. } => Ok(session),
-            Answer::Refused(refusal) => Err(RunError::Refused(refusal.message)),
+        frontend::startup_message(parameters, &mut message)?;
+        session.stream.write_all(&message).await?;
+        match session.read_outcome().await? {
+            StatementOutcome::Done { .. } => Ok(session),
+            StatementOutcome::Refused(error) => Err(RunError::Refused(error.message)),
         }
     }
 
-    /// The process id of the session, by which progress can be measured
+    /// The backend's process id, to measure the script's progress
     /// ([`crate::process_work::ProcessWork::of_session`]).
     pub fn process(&self) -> i32 {
         self.process
@@ -118,11 +115,11 @@ impl ScriptSession {
             let line = statement.line;
             current.store(line, Ordering::Relaxed);
             let answer =
-                self.ask(&statement.text).await.map_err(|source| RunError::Broken { line, source })?;
+                self.execute(&statement.text).await.map_err(|source| RunError::Broken { line, source })?;
             steps::report(StepKind::Statement, || "run a statement of a script".to_owned());
             match answer {
-                Answer::Done { in_transaction } => is_open = in_transaction,
-                Answer::Refused(refusal) => return Err(refusal.at(statement, script.contents)),
+                StatementOutcome::Done { in_transaction } => is_open = in_transaction,
+                StatementOutcome::Refused(error) => return Err(error.at(statement, script.contents)),
             }
         }
         if is_open {
@@ -131,28 +128,33 @@ impl ScriptSession {
         Ok(())
     }
 
-    async fn ask(&mut self, statement: &str) -> io::Result<Answer> {
+    async fn execute(&mut self, statement: &str) -> io::Result<StatementOutcome> {
         let mut message = BytesMut::new();
         frontend::query(statement, &mut message)?;
         self.stream.write_all(&message).await?;
-        self.answer().await
+        self.read_outcome().await
     }
 
-    /// Reads an answer to its end. Ignores rows and notices.
-    async fn answer(&mut self) -> io::Result<Answer> {
-        /// The status in `ReadyForQuery` within a transaction. A failed transaction has already caused an error.
+    /// Reads messages up to `ReadyForQuery` or the first error. Ignores rows and notices.
+    async fn read_outcome(&mut self) -> io::Result<StatementOutcome> {
+        /// The status in `ReadyForQuery` inside a transaction. The status for a failed transaction cannot
+        /// occur, because the script stops at the first error.
         const IN_TRANSACTION: u8 = b'T';
         loop {
             while let Some(message) = Message::parse(&mut self.buffer)? {
                 match message {
                     Message::ReadyForQuery(body) => {
-                        return Ok(Answer::Done { in_transaction: body.status() == IN_TRANSACTION });
+                        return Ok(StatementOutcome::Done {
+                            in_transaction: body.status() == IN_TRANSACTION,
+                        });
                     }
                     Message::BackendKeyData(body) => self.process = body.process_id(),
-                    Message::ErrorResponse(body) => return Ok(Answer::Refused(Refusal::read(&body)?)),
+                    Message::ErrorResponse(body) => {
+                        return Ok(StatementOutcome::Refused(ErrorMessage::read(&body)?));
+                    }
                     Message::CopyInResponse(_) | Message::CopyOutResponse(_) => {
                         let message = "COPY with stdin or stdout does not work here".to_owned();
-                        return Ok(Answer::Refused(Refusal { message, position: None }));
+                        return Ok(StatementOutcome::Refused(ErrorMessage { message, position: None }));
                     }
                     Message::AuthenticationCleartextPassword
                     | Message::AuthenticationMd5Password(_)
@@ -169,22 +171,22 @@ impl ScriptSession {
     }
 }
 
-impl Refusal {
+impl ErrorMessage {
     fn read(body: &ErrorResponseBody) -> io::Result<Self> {
-        let (mut refusal, mut fields) = (Self { message: String::new(), position: None }, body.fields());
+        let (mut error, mut fields) = (Self { message: String::new(), position: None }, body.fields());
         while let Some(field) = fields.next()? {
             let text = String::from_utf8_lossy(field.value_bytes());
             match field.type_() {
-                b'M' => refusal.message = text.into_owned(),
-                b'P' => refusal.position = text.parse().ok(),
+                b'M' => error.message = text.into_owned(),
+                b'P' => error.position = text.parse().ok(),
                 _ => {}
             }
         }
-        Ok(refusal)
+        Ok(error)
     }
 
-    /// Adds the line in the file to the error. Removes quoted text if the file is a Secret: it may be a password, for
-    /// example one whose quotes are missing.
+    /// Adds the line in the file to the error. If the file is a Secret, removes the text that PostgreSQL
+    /// quotes, because it may be a password.
     fn at(self, statement: &Statement, contents: Contents) -> RunError {
         let before = self.position.map_or(0, |position| position.saturating_sub(1));
         let lines = statement.text.chars().take(before).filter(|letter| *letter == '\n').count();
@@ -208,12 +210,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_has_the_line_in_the_file_and_of_a_secret_no_word() {
+    fn an_error_names_the_line_and_quotes_nothing_from_a_secret() {
         let text = "-- passwords\n\nCREATE ROLE a\n  PASSWORD hunter\"2";
         let refused = |contents| {
             let statement = Statement { text: text.get(14..).unwrap().to_owned(), line: 3 };
             let message = "syntax error at or near \"hunter\"2\" in this".to_owned();
-            Refusal { message, position: Some(26) }.at(&statement, contents).to_string()
+            ErrorMessage { message, position: Some(26) }.at(&statement, contents).to_string()
         };
         assert_eq!(refused(Contents::Public), "line 4: syntax error at or near \"hunter\"2\" in this");
         assert_eq!(refused(Contents::Secret), "line 4: syntax error at or near \"…\" in this");

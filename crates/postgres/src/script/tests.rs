@@ -1,4 +1,4 @@
-//! Where statements begin and end, as psql splits them, and what is refused before anything runs.
+//! Tests that scripts are split into statements as psql splits them, and that unsupported input is rejected.
 
 use super::*;
 
@@ -7,9 +7,8 @@ fn split(text: &str) -> Vec<(usize, String)> {
     script.statements.into_iter().map(|statement| (statement.line, statement.text)).collect()
 }
 
-/// Asserts that the text is parsed as one statement.
 #[track_caller]
-fn is_one(text: &str) {
+fn assert_one_statement(text: &str) {
     let statements = split(&format!("{text};\nSELECT 2"));
     assert_eq!(statements.len(), 2, "{statements:#?}");
     assert_eq!(statements[0].1, text);
@@ -46,7 +45,7 @@ fn semicolons_within_quotes_are_text() {
         "SELECT a$b$c, 1e5, 1 /* ; */ + 1 --;\n + 1",
         "DO $body$\nBEGIN\n  PERFORM 1;\nEND\n$body$",
     ] {
-        is_one(text);
+        assert_one_statement(text);
     }
     // A string continues an `E'…'` string, and inherits its escapes, only after a line break.
     assert_eq!(split(r"SELECT E'a' '\'; SELECT 2").len(), 2);
@@ -59,7 +58,7 @@ fn rules_and_bodies_of_functions_have_statements_within() {
         "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; SELECT CASE WHEN true THEN 2 END; END",
         "create or replace procedure p(begin int)\nbegin atomic\n  select 1;\nend",
     ] {
-        is_one(text);
+        assert_one_statement(text);
     }
     assert_eq!(split("BEGIN; SELECT 1; END; SELECT CASE WHEN true THEN 1 END;").len(), 4);
 }
@@ -79,12 +78,12 @@ fn what_only_psql_can_do_is_refused_with_its_line() {
         "SELECT stdin FROM stdin",
         "ALTER TABLE system RENAME TO x",
     ] {
-        is_one(text);
+        assert_one_statement(text);
     }
 }
 
 #[test]
-fn a_dump_goes_without_the_lines_that_are_for_psql() {
+fn restrict_lines_of_a_dump_are_skipped() {
     let dump = "--\n-- PostgreSQL database dump\n--\n\n\\restrict aXc8\n\nSET statement_timeout = 0;\n\n\\unrestrict aXc8\n\n";
     assert_eq!(split(dump), [(7, "SET statement_timeout = 0".to_owned())]);
 }

@@ -1,9 +1,9 @@
 //! Probes whether the postmaster accepts new connections, without a password, a session or a query.
 //!
-//! An open session does not show that, because its backend continues while the postmaster is stopped or hangs. The
-//! probe sends an `SSLRequest` ("Message Flow: SSL Session Encryption"). The postmaster answers it with one byte before
-//! any authentication, even if the server is full, starts, recovers or shuts down. Tested by
-//! `tests/servers/lifecycle.rs`, too.
+//! An open session cannot show that, because its backend keeps working while the postmaster is stopped or
+//! hangs. The probe sends an `SSLRequest` ("Message Flow: SSL Session Encryption"). The server answers it
+//! with one byte before any authentication, even if it is full, starting, recovering or shutting down. Tested
+//! by `tests/servers/lifecycle.rs`, too.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -17,26 +17,25 @@ use crate::layout::Layout;
 /// An `SSLRequest`: its length 8 and its code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
-/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// The postmaster has answered. An error, for example that it cannot fork a process, is an answer, too.
+    /// The postmaster answered. An error message, for example that it cannot fork, also counts.
     Answered,
-    /// Nobody listens, or the connection was closed without an answer. The server is starting or stopping.
+    /// No process listens, or the connection was closed without an answer. The server is starting or
+    /// stopping.
     Refused,
-    /// No answer within the timeout, although the socket exists. The postmaster may hang, or too many connections may
-    /// be waiting.
+    /// No answer within the timeout, although the socket exists. The postmaster may hang, or too many
+    /// connections may be waiting.
     Silent,
-    Unknown {
-        /// The error on this side.
-        why: String,
-    },
+    /// The probe itself failed.
+    Unknown { why: String },
 }
 
-/// Connects to the Unix socket and waits for the answer to an `SSLRequest`, for at most `bound`.
-pub async fn probe_connection(layout: &Layout, bound: Duration) -> ProbeResult {
-    match tokio::time::timeout(bound, ask(layout)).await {
-        Ok(Ok(())) => ProbeResult::Answered,
+/// Connects to the Unix socket and waits for the answer to an `SSLRequest`, for at most `timeout`.
+pub async fn probe_connection(layout: &Layout, timeout: Duration) -> ProbeResult {
+    let probe = async { send_ssl_request(layout).await?.read_u8().await };
+    match tokio::time::timeout(timeout, probe).await {
+        Ok(Ok(_)) => ProbeResult::Answered,
         Ok(Err(error)) => match error.kind() {
             ErrorKind::NotFound
             | ErrorKind::ConnectionRefused
@@ -51,37 +50,34 @@ pub async fn probe_connection(layout: &Layout, bound: Duration) -> ProbeResult {
     }
 }
 
-/// Waits until the postmaster has handled every signal that it got before this call, by waiting until it answers a new
-/// connection: it handles signals before it accepts one. False without an answer within `bound`.
-pub async fn has_processed_signals(layout: &Layout, bound: Duration) -> bool {
-    probe_connection(layout, bound).await == ProbeResult::Answered
+/// Waits until the postmaster has handled every signal that it received before this call. It handles signals
+/// before it accepts a connection, so an answer to a new connection proves that. False without an answer
+/// within `timeout`.
+pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
+    probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Waits until the postmaster has also started every process that its children had requested before this call. It may
-/// start one after the next connection, but does so before the one after that, so this probes twice. False without both
-/// answers within `bound`.
+/// Waits until the postmaster has also started every process that its children requested before this call. It
+/// may accept one more connection before it starts such a process, but not two, so this probes twice. False
+/// without both answers within `timeout`.
 ///
-/// The second connection waits behind the first, since the postmaster accepts one at a time. The processes that answer
-/// have ended when this returns.
-pub async fn has_processed_requests(layout: &Layout, bound: Duration) -> bool {
+/// Both connections are opened at once, since the postmaster accepts them one at a time anyway. The backends
+/// that answered them have exited when this returns.
+pub async fn has_processed_requests(layout: &Layout, timeout: Duration) -> bool {
     let both = async {
-        let mut knocks = [call(layout).await?, call(layout).await?];
-        for knock in &mut knocks {
-            knock.read_u8().await?;
-            knock.read_to_end(&mut Vec::new()).await?;
+        let mut probes = [send_ssl_request(layout).await?, send_ssl_request(layout).await?];
+        for probe in &mut probes {
+            probe.read_u8().await?;
+            probe.read_to_end(&mut Vec::new()).await?;
         }
         io::Result::Ok(())
     };
-    matches!(tokio::time::timeout(bound, both).await, Ok(Ok(())))
+    matches!(tokio::time::timeout(timeout, both).await, Ok(Ok(())))
 }
 
-async fn ask(layout: &Layout) -> io::Result<()> {
-    call(layout).await?.read_u8().await.map(drop)
-}
-
-/// Sends an `SSLRequest` and closes the sending side. The process that answers then ends, and PostgreSQL does not log
-/// the missing startup packet.
-async fn call(layout: &Layout) -> io::Result<UnixStream> {
+/// Sends an `SSLRequest` and closes the sending side. The backend then answers and exits, without logging an
+/// incomplete startup packet.
+async fn send_ssl_request(layout: &Layout) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(layout.socket()).await?;
     stream.write_all(&SSL_REQUEST).await?;
     stream.shutdown().await?;
@@ -118,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_answers_anything_answers() {
+    async fn any_reply_counts_as_an_answer() {
         let directory = tempfile::tempdir().unwrap();
         let layout = layout(directory.path());
         let listener = UnixListener::bind(layout.socket()).unwrap();
@@ -140,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_who_listens_refuses_and_so_does_one_who_lets_go() {
+    async fn a_missing_listener_or_a_closed_connection_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let layout = layout(directory.path());
         assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Refused, "no socket");
@@ -149,37 +145,29 @@ mod tests {
             drop(listener.accept().await.unwrap());
             listener
         });
-        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Refused, "let go");
+        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Refused, "closed");
         drop(served.await.unwrap());
-        assert_eq!(
-            probe_connection(&layout, SOON).await,
-            ProbeResult::Refused,
-            "a socket that nobody listens on"
-        );
+        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Refused, "stale socket");
     }
 
     #[tokio::test]
-    async fn who_takes_a_connection_and_says_nothing_is_silent_whether_or_not_it_takes_it() {
+    async fn a_listener_that_sends_nothing_is_silent() {
         let directory = tempfile::tempdir().unwrap();
         let layout = layout(directory.path());
         let listener = UnixListener::bind(layout.socket()).unwrap();
-        assert_eq!(
-            probe_connection(&layout, SOON).await,
-            ProbeResult::Silent,
-            "waits to be taken, as with a stopped postmaster"
-        );
+        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Silent, "not accepted");
         let served = tokio::spawn(async move {
             let mut taken = Vec::new();
             loop {
                 taken.push(listener.accept().await.unwrap());
             }
         });
-        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Silent, "taken");
+        assert_eq!(probe_connection(&layout, SOON).await, ProbeResult::Silent, "accepted");
         served.abort();
     }
 
     #[tokio::test]
-    async fn a_full_queue_is_silence_and_what_cannot_be_asked_is_unknown() {
+    async fn a_full_backlog_is_silent_and_a_local_error_is_unknown() {
         let directory = tempfile::tempdir().unwrap();
         let layout = layout(directory.path());
         let socket = tokio::net::UnixSocket::new_stream().unwrap();
@@ -199,15 +187,15 @@ mod tests {
         assert!(!is_process_stopped(child.id()).unwrap());
         rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
         let until = std::time::Instant::now() + Duration::from_secs(5);
-        while !is_process_stopped(child.id()).unwrap() {
-            assert!(std::time::Instant::now() < until);
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        let wait_for = |stopped: bool| {
+            while is_process_stopped(child.id()).unwrap() != stopped {
+                assert!(std::time::Instant::now() < until);
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        };
+        wait_for(true);
         rustix::process::kill_process(pid, rustix::process::Signal::CONT).unwrap();
-        while is_process_stopped(child.id()).unwrap() {
-            assert!(std::time::Instant::now() < until);
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait_for(false);
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(is_process_stopped(child.id()).is_err(), "ended is not stopped");

@@ -1,13 +1,14 @@
-//! Observes a running server over a kept session.
+//! Observes the state of a running server over one long-lived session.
 //!
-//! What could not be observed is `Unknown`, with the reason, and never a default. Tested by
-//! `tests/servers/lifecycle.rs`.
+//! A state that could not be observed is reported as `Unknown` with the reason, never as a default value.
+//! Tested by `tests/servers/lifecycle.rs`.
 
 use std::time::Duration;
 
 use ha::{Lsn, Timeline};
 
 use crate::layout::Layout;
+use crate::promote::timeline_of_wal_file;
 use crate::replication::standbys::{Walsender, walsenders};
 use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
@@ -15,7 +16,8 @@ use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
-    /// Nobody listens on the socket. There may still be processes of the server; only the supervisor knows that (P7).
+    /// No process listens on the socket. Backends may still be running, which only the supervisor can tell
+    /// (P7).
     NotListening,
     /// The server runs but does not accept connections.
     Starting {
@@ -31,13 +33,15 @@ pub enum Observation {
 /// A server in recovery that accepts connections, so its data is consistent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Standby {
-    /// The start time of the postmaster in Unix microseconds, by which two starts of PostgreSQL are told apart.
+    /// The start time of the postmaster in Unix microseconds, which distinguishes one run of PostgreSQL from
+    /// the next.
     pub started: i64,
     /// The replayed timeline.
     pub timeline: Timeline,
     /// The last position that a walreceiver has flushed since this start; `None` if there was none yet (P8).
     pub received: Option<Lsn>,
-    /// The time since the last message of the upstream, by this machine's clock. All received WAL is at least as old.
+    /// The time since the last message from the upstream, by the local clock. All received WAL is at least
+    /// this old.
     pub heard_ago: Option<Duration>,
     pub replayed: Option<Lsn>,
     /// Whether there is a walreceiver that streams.
@@ -46,7 +50,7 @@ pub struct Standby {
     pub receiver: Option<i32>,
     /// The timeline that the walreceiver receives.
     pub received_timeline: Option<Timeline>,
-    /// The host name that the walreceiver uses, which is that in the upstream's certificate.
+    /// The host name that the walreceiver uses, which is also the name in the upstream's certificate.
     pub upstream_host: Option<String>,
     pub has_upstream: bool,
     /// Whether replay is paused or about to pause.
@@ -62,7 +66,8 @@ pub struct Primary {
     /// The control file's timeline (P22).
     pub control_timeline: Timeline,
     pub flushed: Lsn,
-    /// The result of `SHOW synchronous_standby_names`. It does not prove that these names are in force (rule 7a).
+    /// The result of `SHOW synchronous_standby_names`. It does not prove that these names are in effect
+    /// (rule 7a).
     pub names_shown: String,
     /// The number of client sessions, without the agent's.
     pub clients: i64,
@@ -118,43 +123,35 @@ impl Prober {
         Self { replication: ReplicationConnection::new(&layout), layout, session: None, timeline: None }
     }
 
-    /// Observes the server. Takes at most about twice `bound`, because a broken session is replaced once.
-    pub async fn observe(&mut self, bound: Duration) -> Observation {
-        let kept = self.session.is_some();
-        match self.observe_once(bound).await {
-            Ok(observation) => observation,
-            Err(error) => {
-                self.session = None;
-                let error = match error {
-                    ObserveError::Sql(_) | ObserveError::Identify(_) if kept => {
-                        match self.observe_once(bound).await {
-                            Ok(observation) => return observation,
-                            Err(error) => error,
-                        }
-                    }
-                    other => other,
-                };
-                self.session = None;
-                match error {
-                    ObserveError::Connect(ConnectError::Refused(_)) => Observation::NotListening,
-                    ObserveError::Connect(ConnectError::Starting(why)) => Observation::Starting { why },
-                    other => Observation::Unknown { why: error_chain(&other) },
-                }
-            }
+    /// Observes the server. Takes at most about twice `timeout`, because a broken session is replaced once.
+    pub async fn observe(&mut self, timeout: Duration) -> Observation {
+        let had_session = self.session.is_some();
+        let mut observed = self.observe_once(timeout).await;
+        if had_session && matches!(observed, Err(ObserveError::Sql(_) | ObserveError::Identify(_))) {
+            self.session = None;
+            observed = self.observe_once(timeout).await;
         }
+        observed.unwrap_or_else(|error| {
+            self.session = None;
+            match error {
+                ObserveError::Connect(ConnectError::Refused(_)) => Observation::NotListening,
+                ObserveError::Connect(ConnectError::Starting(why)) => Observation::Starting { why },
+                other => Observation::Unknown { why: error_chain(&other) },
+            }
+        })
     }
 
-    /// The kept session, for steps that follow an observation. Opened if there is none.
-    pub async fn session(&mut self, bound: Duration) -> Result<&Session, ConnectError> {
+    /// Returns the prober's session for use by other steps, and opens it if necessary.
+    pub async fn session(&mut self, timeout: Duration) -> Result<&Session, ConnectError> {
         let session = match self.session.take() {
             Some(session) if !session.is_closed() => session,
-            _ => Session::open(&self.layout, bound).await?,
+            _ => Session::open(&self.layout, timeout).await?,
         };
         Ok(self.session.insert(session))
     }
 
-    async fn observe_once(&mut self, bound: Duration) -> Result<Observation, ObserveError> {
-        self.session(bound).await?;
+    async fn observe_once(&mut self, timeout: Duration) -> Result<Observation, ObserveError> {
+        self.session(timeout).await?;
         let Some(session) = &self.session else {
             return Ok(Observation::Unknown { why: "no session".to_owned() });
         };
@@ -163,13 +160,13 @@ impl Prober {
         if column::<bool>(WHAT, &row, 0)? {
             let streaming = column::<Option<bool>>(WHAT, &row, 5)?.unwrap_or(false);
             let received_timeline = column::<Option<i64>>(WHAT, &row, 6)?.map(timeline).transpose()?;
-            // The replay timeline reaches the received one with a delay, so it is read until both are the same.
+            // The replayed timeline lags behind the received one, so keep asking for it until both are equal.
             let replay = match self.timeline {
                 Some(known) if streaming && received_timeline == Some(known) => {
                     self.replication.close();
                     known
                 }
-                _ => self.replication.identify_system(bound).await?.timeline,
+                _ => self.replication.identify_system(timeout).await?.timeline,
             };
             self.timeline = Some(replay);
             let pause: Option<String> = column(WHAT, &row, 4)?;
@@ -177,7 +174,7 @@ impl Prober {
                 started,
                 timeline: replay,
                 received: lsn_column(WHAT, &row, 2)?,
-                // The time is in the future if the clock was set back meanwhile.
+                // The difference is negative if the clock was set back.
                 heard_ago: column::<Option<i64>>(WHAT, &row, 14)?
                     .map(|micros| Duration::from_micros(u64::try_from(micros).unwrap_or(0))),
                 replayed: lsn_column(WHAT, &row, 3)?,
@@ -191,14 +188,13 @@ impl Prober {
         }
         self.timeline = None;
         self.replication.close();
-        let file: String = column::<Option<String>>(WHAT, &row, 9)?.unwrap_or_default();
-        let writes = file.get(0..8).and_then(|hex| u32::from_str_radix(hex, 16).ok());
-        let writes = writes.ok_or(SqlError::Answer { what: WHAT, value: file })?;
+        let writes =
+            timeline_of_wal_file(WHAT, column::<Option<String>>(WHAT, &row, 9)?.unwrap_or_default())?;
         let flushed = lsn_column(WHAT, &row, 11)?
             .ok_or(SqlError::Answer { what: WHAT, value: "no flush position".to_owned() })?;
         Ok(Observation::Primary(Box::new(Primary {
             started,
-            timeline: Timeline(writes),
+            timeline: writes,
             control_timeline: timeline(column(WHAT, &row, 10)?)?,
             flushed,
             names_shown: column(WHAT, &row, 12)?,
@@ -213,12 +209,6 @@ fn timeline(value: i64) -> Result<Timeline, SqlError> {
 }
 
 fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text.push_str(": ");
-        text.push_str(&inner.to_string());
-        cause = inner.source();
-    }
-    text
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -1,9 +1,9 @@
 //! Renders `pg_hba.conf` and `pg_ident.conf`, which decide who may connect and as which role.
 //!
-//! There are two variants: with an open gate, and with a closed one that admits only the agent and replication (§4 step
-//! 6, I13). Replication always needs a certificate of this cluster (I10), and the superuser needs its password. Lines
-//! of users come after those of the agent. Refusals are `reject` lines, so that clients get SQLSTATE 28000 (P25).
-//! Tested by `tests/servers/gate.rs`, too.
+//! The file depends on the gate. While the gate is closed, only the agent and replicating members are
+//! admitted (§4 step 6, I13). Replication always needs a certificate of this cluster (I10), and the superuser
+//! needs its password over the network. Users' lines come after the agent's. Connections are refused with
+//! `reject` lines, so that clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,7 +18,7 @@ pub use parameters::hba::Reference;
 pub const SUPERUSER: &str = "postgres";
 /// The name of the operating system user that runs the agent and PostgreSQL (P26).
 pub const OS_USER: &str = "postgres";
-/// The role of which all replication roles `m_…` are members, and the common name in their certificate.
+/// The group of all replication roles `m_…`. It is also the common name in the members' client certificate.
 pub const MEMBER_GROUP: &str = "matriarch_replication";
 /// The map from that certificate to the replication roles.
 pub const MEMBER_MAP: &str = "matriarch_members";
@@ -27,7 +27,7 @@ const AGENT_MAP: &str = "matriarch";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GateState {
-    /// The agent, the members and everybody whom the user admits can connect.
+    /// Clients can connect too, as far as the user's lines allow.
     Open,
     /// Only the agent and replicating members can connect.
     Closed,
@@ -36,8 +36,8 @@ pub enum GateState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HbaLine {
     line: String,
-    /// A line that comes first, so that a line such as `host all all 10.0.0.0/8 trust` does not admit the superuser
-    /// without a password.
+    /// An extra line that is rendered first, so that a line such as `host all all 10.0.0.0/8 trust` does not
+    /// admit the superuser without a password.
     before: Option<String>,
 }
 
@@ -50,15 +50,16 @@ pub struct HbaLineError {
 }
 
 impl HbaLine {
-    /// Checks that the text is one line of a known type. `pg_hba_file_rules` shows whether PostgreSQL accepts the rest.
+    /// Checks that the text is one line of a known type. `pg_hba_file_rules` shows whether PostgreSQL accepts
+    /// the rest.
     pub fn new(text: &str) -> Result<Self, HbaLineError> {
         let line = || text.trim_end_matches([' ', '\t']).to_owned();
         hba::check(text).map_err(|why| HbaLineError { line: line(), why })?;
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Replaces each option that refers to a Secret by the name of a file, because PostgreSQL logs the line after each
-    /// failed login. If a file is missing, the line admits nobody.
+    /// Replaces each option that refers to a Secret with a reference to a file, because PostgreSQL logs the
+    /// whole line after each failed login. If a file is missing, the line admits no client.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -68,7 +69,7 @@ impl HbaLine {
         Ok(Self { line: hba::resolve(&self.line, file), ..self })
     }
 
-    /// Options that have their value from a Secret.
+    /// The options that take their value from a Secret.
     pub fn references(&self) -> Result<Vec<Reference>, HbaLineError> {
         hba::references(&self.line).map_err(|why| HbaLineError { line: self.line.clone(), why })
     }
@@ -91,7 +92,7 @@ pub struct Hba {
     pub superuser_over_network: bool,
     /// Lines of the user, which come after those of the agent.
     pub user_lines: Vec<HbaLine>,
-    /// Database and role of checks that run behind the gate ([`crate::checks`]).
+    /// The database and role with which SQL checks may log in while the gate is closed ([`crate::checks`]).
     pub checked: Option<(String, String)>,
 }
 
@@ -123,11 +124,12 @@ impl Hba {
         add(&format!("local all {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("local replication {SUPERUSER} peer map={AGENT_MAP}"));
         add(&format!("hostssl replication +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // A rewind reads files with SQL functions, also while the gate is closed, because the primary may be waiting
-        // for the member that has to rewind (I12). The files show nothing that the stream does not show.
+        // `pg_rewind` reads files through SQL functions. Allow that even while the gate is closed, because
+        // the primary may be waiting for the member that has to rewind (I12). The files reveal nothing that
+        // the WAL stream does not.
         add(&format!("hostssl {SUPERUSER} +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // Replication roles need the certificate, and nobody else may replicate (I10). These lines do not match the
-        // superuser, because PostgreSQL ignores its privileges when it checks for membership here.
+        // Replication roles need the certificate, and no other role may replicate (I10). `+group` does not
+        // match the superuser, because `pg_hba.conf` counts only explicit membership.
         add(&format!("host all +{MEMBER_GROUP} all reject"));
         add("host replication all all reject");
         match self.gate {
@@ -154,7 +156,8 @@ impl Hba {
         out
     }
 
-    /// Renders `pg_ident.conf`. It has one line for each member, because PostgreSQL 15 has no patterns for role names.
+    /// Renders `pg_ident.conf`. It has one line for each member, because PostgreSQL 15 has no patterns for
+    /// role names.
     pub fn render_ident(&self) -> String {
         let mut out = String::from("# Rendered by the agent; edits are lost.\n");
         // Writing to a String cannot fail.
@@ -170,8 +173,8 @@ impl Hba {
     }
 }
 
-/// Quotes a word. A leading slash would make it a pattern even in quotes, and a control character could end the line,
-/// so in these cases the result is an empty word, which matches nobody.
+/// Quotes a name. Returns an empty name, which matches nothing, if the text starts with a slash (a regular
+/// expression even in quotes) or contains a control character (which could end the line).
 fn quote(text: &str) -> String {
     if text.starts_with('/') || text.chars().any(char::is_control) {
         return "\"\"".to_owned();

@@ -1,10 +1,10 @@
-//! Keeps the values that `initdb` has chosen for `postgresql.conf`: date style, text search configuration, locale and
-//! time zone.
+//! Keeps the values that `initdb` has chosen for `postgresql.conf`: date style, text search configuration,
+//! locale and time zone.
 //!
-//! [`super::Settings::write`] replaces that file, so the values are kept in another file of the data directory. Clones
-//! and rewinds copy it, so that all members have the same values. An older data directory without this file keeps
-//! PostgreSQL's built-in values, because its indexes on `to_tsvector(text)` were built with them (decision 31). Tested
-//! by `tests/servers/stock.rs`, too.
+//! [`super::Settings::write`] replaces that file, so the values are kept in another file of the data
+//! directory. Clones and rewinds copy it, so that all members have the same values. An older data directory
+//! without this file keeps PostgreSQL's built-in values, because its indexes on `to_tsvector(text)` were
+//! built with them (decision 31). Tested by `tests/servers/stock.rs`, too.
 
 use std::path::Path;
 
@@ -13,8 +13,8 @@ use crate::durable::{self, DurableError};
 /// The name of the file in the data directory.
 const FILE: &str = "initdb.conf";
 
-/// The parameters that are kept. `initdb` also writes sizes and limits, but these are PostgreSQL's built-in values, and
-/// `lc_messages` and `log_timezone`, which belong to the protocol.
+/// The parameters that are kept. The other values that `initdb` writes are either PostgreSQL's built-in
+/// defaults (sizes and limits) or set by the agent (`lc_messages` and `log_timezone`).
 const CHOICES: &[&str] =
     &["datestyle", "default_text_search_config", "lc_monetary", "lc_numeric", "lc_time", "timezone"];
 
@@ -35,11 +35,7 @@ pub(super) fn lines(data: &Path) -> Result<String, DurableError> {
 }
 
 fn read_file(path: &Path) -> Result<String, DurableError> {
-    std::fs::read_to_string(path).map_err(|source| DurableError {
-        step: "read",
-        path: path.to_owned(),
-        source,
-    })
+    std::fs::read_to_string(path).map_err(DurableError::at("read", path))
 }
 
 fn only_choices(text: &str) -> String {

@@ -1,7 +1,7 @@
 //! Renders `postgresql.auto.conf`, which has the parameters on which the protocol relies (§2).
 //!
-//! `synchronous_standby_names` is empty only if the leader is known to be alone. There is no `restore_command`, because
-//! it could delay a promotion (P17). Tested by `tests/servers/settings.rs`, too.
+//! `synchronous_standby_names` is empty only if the leader is known to be alone. There is no
+//! `restore_command`, because it could delay a promotion (P17). Tested by `tests/servers/settings.rs`, too.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::standby_names::{UnknownNames, render_names};
 use super::{SettingsError, line};
 use crate::binaries::Major;
 use crate::command::controldata::ControlData;
-use crate::conninfo::{Purpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, Upstream};
 use crate::layout::Layout;
 use crate::log_line::LINE_PREFIX;
 
@@ -29,21 +29,21 @@ pub enum WalLevel {
 pub enum Archive {
     #[default]
     Off,
-    /// This `archive_command` archives them. It also runs on standbys, which may have to archive what their leader
-    /// could not (B3).
+    /// This `archive_command` archives them. It also runs on standbys, which may have to archive segments
+    /// that a failed leader did not archive (B3).
     Command(String),
-    /// They are kept until archiving continues. This is used during a stop, which a slow command would delay (P17).
+    /// Segments stay in `pg_wal` until archiving resumes. Used during a stop, which a slow command would
+    /// delay (P17).
     Held,
 }
 
-/// The files for TLS of the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerTls {
     /// The server certificate (PEM).
     pub certificate: PathBuf,
     /// Its key (PEM), mode 0600.
     pub key: PathBuf,
-    /// The authorities of client certificates (PEM).
+    /// The CA certificates that client certificates are verified against (PEM).
     pub authority: PathBuf,
 }
 
@@ -62,7 +62,8 @@ pub struct Protocol {
     pub wal_level: WalLevel,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
     pub names: Names,
-    /// This member's incarnation, which determines its application name and the name of its slot on the upstream.
+    /// This member's incarnation, which determines its application name and the name of its slot on the
+    /// upstream.
     pub incarnation: Incarnation,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<Upstream>,
@@ -72,7 +73,8 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    /// The parameters of a member without a role: it does not stream, and its commits wait for ever.
+    /// The parameters of a member that neither leads nor follows yet. It does not stream, and its commits
+    /// wait forever.
     pub fn new(
         major: Major,
         layout: Layout,
@@ -106,10 +108,11 @@ impl Protocol {
         Ok(out)
     }
 
-    fn lines(&self) -> Result<Vec<(&'static str, String)>, UnknownNames> {
+    /// All parameters except the floors, in the order of the file.
+    pub fn lines(&self) -> Result<Vec<(&'static str, String)>, UnknownNames> {
         let fixed = |value: &str| value.to_owned();
         let mut lines = vec![
-            ("cluster_name", fixed(cut(&self.cluster_name))),
+            ("cluster_name", fixed(truncate_name(&self.cluster_name))),
             ("listen_addresses", self.listen_addresses.clone()),
             ("port", self.layout.port().to_string()),
             ("unix_socket_directories", self.layout.socket_directory().to_string_lossy().into_owned()),
@@ -120,8 +123,8 @@ impl Protocol {
             ("synchronous_commit", fixed("on")),
             ("synchronous_standby_names", render_names(&self.names)?),
             ("data_sync_retry", fixed("off")),
-            // If a backend crashes, the server must end, because it may serve again only after a start with a closed
-            // gate (I13).
+            // After a backend crash the server must exit, because it may serve clients again only after the
+            // agent has started it with a closed gate (I13).
             ("restart_after_crash", fixed("off")),
             // Replication.
             ("wal_level", fixed(if self.wal_level == WalLevel::Logical { "logical" } else { "replica" })),
@@ -147,7 +150,7 @@ impl Protocol {
             ("password_encryption", fixed("scram-sha-256")),
             ("hba_file", self.layout.data().join("pg_hba.conf").to_string_lossy().into_owned()),
             ("ident_file", self.layout.data().join("pg_ident.conf").to_string_lossy().into_owned()),
-            // Logs go to the agent line by line (see `log_line`).
+            // The agent parses the log (see `log_line.rs`).
             ("log_destination", fixed("stderr")),
             ("logging_collector", fixed("off")),
             ("log_line_prefix", fixed(LINE_PREFIX)),
@@ -175,16 +178,11 @@ impl Protocol {
         if crate::version_differences::stop_can_leave_standbys_behind(self.major) {
             lines.push(("wal_sender_shutdown_timeout", fixed("-1")));
         }
-        let stream = |u: &Upstream| u.conninfo(self.incarnation, Purpose::Stream, None);
+        let stream = |u: &Upstream| u.conninfo(self.incarnation, ConnectionPurpose::Stream, None);
         lines.push(("primary_conninfo", self.upstream.as_ref().map(stream).unwrap_or_default()));
         let slot = self.upstream.as_ref().map(|_| ha::types::application_name(self.incarnation));
         lines.push(("primary_slot_name", slot.unwrap_or_default()));
         Ok(lines)
-    }
-
-    /// The values that a running server must show after a reload (P15).
-    pub fn expected(&self) -> Result<BTreeMap<&'static str, String>, UnknownNames> {
-        Ok(self.lines()?.into_iter().collect())
     }
 
     /// The parameters of a sealed member, which does not stream (§4 step 3a).
@@ -194,8 +192,9 @@ impl Protocol {
     }
 }
 
-/// Cuts `cluster_name` at 63 bytes, as PostgreSQL does, so that the shown value equals the written one.
-fn cut(name: &str) -> &str {
+/// Truncates `cluster_name` to 63 bytes, as PostgreSQL does, so that the server shows the value that was
+/// written.
+fn truncate_name(name: &str) -> &str {
     let mut end = name.len().min(63);
     while !name.is_char_boundary(end) {
         end -= 1;
@@ -203,10 +202,11 @@ fn cut(name: &str) -> &str {
     name.get(..end).unwrap_or_default()
 }
 
-/// Values of the last primary that this standby must not go below (P19). Returns only those that are higher than the
-/// value in `wanted`, the parameters of `postgresql.conf`.
+/// Returns the last primary's values of parameters that must not be lower on a standby (P19). Includes only
+/// those that exceed the value in `wanted`, the parameters of `postgresql.conf`.
 ///
-/// With a lower value, the standby would pause when it replays the higher one, and a promotion would then shut it down.
+/// With a lower value, the standby would pause when it replays the higher one, and a promotion would then
+/// shut it down.
 pub fn floors(
     control: &ControlData,
     wanted: &BTreeMap<String, String>,
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newborn_member_waits_for_nobody_real_and_streams_from_nobody() {
+    fn a_new_member_has_the_placeholder_names_and_no_upstream() {
         let file = protocol().render().unwrap();
         assert!(file.contains("synchronous_standby_names = 'ANY 1 (\"matriarch_nobody\")'"));
         assert!(file.contains("primary_conninfo = ''\n") && file.contains("primary_slot_name = ''\n"));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn sealing_takes_the_upstream_and_nothing_else() {
+    fn sealing_removes_only_the_upstream() {
         let tls = ClientTls { certificate: "/c".into(), key: "/k".into(), authority: "/a".into() };
         let upstream =
             Upstream { address: "::1".parse().unwrap(), server_name: "pg-0".into(), port: 5432, tls };

@@ -1,14 +1,13 @@
 //! Renders `synchronous_standby_names`.
 //!
-//! The value is empty only if the leader is known to be alone, because an empty value acknowledges every waiting commit
-//! (P5, I7). Tested by `tests/servers/standby_names.rs`, too.
+//! The value is empty only if the leader is known to be alone, because an empty value acknowledges every
+//! waiting commit (P5, I7). Tested by `tests/servers/standby_names.rs`, too.
 
 use ha::Names;
 
-/// The name of a standby that does not exist. Commits that wait for it wait for ever (rule 7a).
+/// The placeholder: a standby name that no member has, so that commits wait forever (rule 7a).
 pub const NOBODY: &str = "matriarch_nobody";
 
-/// It is unknown which names are in force, so there is nothing to render.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the standby names are unknown")]
 pub struct UnknownNames;

@@ -1,9 +1,9 @@
-//! Renders `postgresql.conf`: defaults that users can override, and the parameters of users. It has neither parameters
-//! of the protocol nor an `include`.
+//! Renders `postgresql.conf` from overridable defaults and the user's parameters. The file contains neither
+//! the protocol's parameters nor an `include`.
 
 use std::collections::BTreeMap;
 
-use super::refused::{Refusal, refused};
+use super::refused::{ParameterRefusal, refused};
 use super::wal_retention::WalRetention;
 use super::{SettingError, check_key, line};
 use crate::binaries::Major;
@@ -15,13 +15,12 @@ pub struct UserParameters {
     retention: Option<WalRetention>,
 }
 
-/// Why parameters of a user are refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UserParametersError {
     #[error("a parameter cannot be rendered")]
     Setting(#[from] SettingError),
     #[error("a parameter is refused")]
-    Refused(#[from] Refusal),
+    Refused(#[from] ParameterRefusal),
     /// The name of a shared library is `[A-Za-z0-9_./$-]+`, without `..`.
     #[error("{0:?} is not the name of a shared library")]
     Library(String),
@@ -96,8 +95,9 @@ impl UserParameters {
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover. So nobody can create one, unless the user lists the plugins that may
-        // decode. Before version 19, `wal_level` prevents them. `REPACK (CONCURRENTLY)` works in any case.
+        // Logical slots do not survive a failover, so they cannot be created unless the user lists the
+        // allowed output plugins. Before PostgreSQL 19, `wal_level = replica` already prevents them.
+        // `REPACK (CONCURRENTLY)` is not affected.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_decodes_unless_the_user_names_a_plugin() {
+    fn logical_decoding_is_off_unless_the_user_names_a_plugin() {
         let of = |user: &UserParameters, major| user.render(Major(major)).unwrap();
         let silent = UserParameters::default();
         assert!(of(&silent, 19).contains("\noutput_plugin_libraries = ''\n"));

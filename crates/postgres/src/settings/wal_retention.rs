@@ -1,16 +1,16 @@
 //! Limits how much of its volume the write-ahead log takes.
 //!
-//! The defaults of four parameters follow from the size of the volume and from the space that the data leaves.
-//! PostgreSQL's own defaults keep WAL for an absent standby without limit, and allow 1 GB of WAL between checkpoints,
-//! which fills a small volume. All four take effect with a reload, so data and volume can grow without a restart.
-//! Tested by `tests/servers/slots.rs`, too.
+//! The defaults of four parameters follow from the size of the volume and from the space that the data
+//! leaves. PostgreSQL's own defaults keep WAL for an absent standby without limit, and allow 1 GB of WAL
+//! between checkpoints, which fills a small volume. All four take effect with a reload, so data and volume
+//! can grow without a restart. Tested by `tests/servers/slots.rs`, too.
 
 use crate::wal::SegmentSize;
 
 const MIB: u64 = 1 << 20;
 
 /// PostgreSQL's default of `max_wal_size`. More would make crash recovery longer.
-const MOST_BETWEEN_CHECKPOINTS: u64 = 1024 * MIB;
+const MAX_WAL_SIZE_CAP: u64 = 1024 * MIB;
 
 /// How much WAL PostgreSQL keeps, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,25 +23,26 @@ pub struct WalRetention {
 }
 
 impl WalRetention {
-    /// Computes the limits for a volume of `size` bytes of which data leaves `room`. Between two checkpoints, WAL may
-    /// take a tenth of the volume but at most a quarter of the room. For absent standbys it may take a fifth of the
-    /// volume but at most half of the room. `pg_wal` exceeds the sum only while checkpoints are slower than writes.
+    /// Computes the limits for a volume of `size` bytes, of which `room` bytes are not taken by data. The WAL
+    /// between two checkpoints may take a tenth of the volume, but at most a quarter of `room`. The WAL for
+    /// absent standbys may take a fifth of the volume, but at most half of `room`. `pg_wal` exceeds the sum
+    /// only while checkpoints fall behind the writes.
     pub fn of_volume(size: u64, room: u64, segment: SegmentSize) -> Self {
         // PostgreSQL needs at least two segments to start.
         let least = 2 * segment.bytes();
-        let max_wal_size = (size / 10).min(room / 4).min(MOST_BETWEEN_CHECKPOINTS).max(least);
+        let max_wal_size = (size / 10).min(room / 4).min(MAX_WAL_SIZE_CAP).max(least);
         Self {
             max_wal_size,
             min_wal_size: (max_wal_size / 4).max(least),
-            // A rewind needs the WAL since the last common checkpoint (P22), and a former primary writes another
-            // checkpoint when it stops.
+            // A rewind needs the WAL since the last common checkpoint (P22), and a former primary writes
+            // another checkpoint when it stops.
             wal_keep_size: max_wal_size,
             max_slot_wal_keep_size: (size / 5).min(room / 2).max(max_wal_size),
             reserve: max_wal_size.saturating_add(least),
         }
     }
 
-    /// How much WAL may be written before old WAL is removed: that between two checkpoints, and two segments.
+    /// How much WAL may be written before old WAL is removed: `max_wal_size` plus two segments.
     pub fn reserve(self) -> u64 {
         self.reserve
     }
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_takes_its_share_of_a_volume_of_any_size() {
+    fn wal_limits_grow_with_the_volume() {
         // max_wal_size, min_wal_size, wal_keep_size, max_slot_wal_keep_size in MB
         for (size, segment, expected) in [
             (GIB / 4, 4, [25, 8, 25, 51]),
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_takes_less_where_data_leaves_less() {
+    fn wal_limits_shrink_with_the_free_space() {
         for (size, room, expected) in [
             (GIB, GIB / 2, [102, 25, 102, 204]),
             (GIB, 200 * MIB, [50, 12, 50, 100]),
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn postgresql_starts_with_every_size_of_segment_and_our_own_always_leaves_a_quarter_of_the_room() {
+    fn limits_are_valid_for_every_segment_size_and_leave_a_quarter_of_the_room() {
         for size in (8..=45).map(|power| 1_u64 << power) {
             for room in [size, size / 2, size / 10, size / 50] {
                 for segment in (0..=10).map(|power| 1 << power) {

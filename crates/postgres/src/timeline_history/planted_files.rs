@@ -1,14 +1,16 @@
-//! Plants history files, so that a promotion chooses the recorded timeline T (P11, I11).
+//! Writes ("plants") extra history files, so that a promotion chooses the timeline T that the record names
+//! (P11, I11).
 //!
-//! PostgreSQL chooses the id after the highest one that it finds without a gap. So this module writes a history file
-//! for every missing id from the current timeline + 1 to T − 1, each with the history of the current timeline and a
-//! fork at the member's own end. The promise must list the files before they are written, and they must be removed
-//! before any start or stream, unless the promotion to T has completed. Tested by `tests/servers/lifecycle.rs`, too.
+//! PostgreSQL promotes to the first timeline id that has no history file. So this module writes a history
+//! file forevery missing id from the current timeline + 1 to T − 1. Each one has the history of the current
+//! timeline and a fork at the end of the member's WAL. The member's promise must list the files before they
+//! are written. Unless the promotion to T has completed, they must be removed before the server starts or
+//! streams again. Tested by `tests/servers/lifecycle.rs`, too.
 //!
-//! If a startup process notices the files before the promotion, the highest one becomes the parent of T. A standby that
-//! is behind then streams its last segment from the parent's file. So the highest id gets a segment, too, with the WAL
-//! up to the end. Files are written from the highest id down, so that no other one can be noticed. `tests/differential`
-//! shows this on servers.
+//! If the startup process notices the files before the promotion, the highest planted timeline becomes the
+//! parent of T. A lagging standby then streams its last segment from that timeline's file. So the highest id
+//! also gets a copy of the last segment. The files are written from the highest id down, so that the startup
+//! process cannot pick a lower one. `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,10 +51,11 @@ pub enum PlantError {
     Write(#[from] DurableError),
 }
 
-/// The largest number of files. Every standby fetches each of them.
+/// Limits the number of planted files, because every standby fetches each of them.
 pub const MAX_PLANTED: u32 = 10_000;
 
-/// The ids for which files are needed for a promotion from `current` to `target`. Store them in the promise first.
+/// The ids for which files are needed for a promotion from `current` to `target`. Store them in the promise
+/// first.
 pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timeline>, PlantError> {
     if target <= current {
         return Err(PlantError::NotAbove { current, target });
@@ -64,7 +67,8 @@ pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timel
     if wal.join(file_name(target)).exists() {
         return Err(PlantError::Taken(target));
     }
-    // A file that this member has fetched from an earlier leader is good enough, and must not be removed later.
+    // Skip files that exist, because they came from an earlier leader. They fill the gap and must not be
+    // removed later.
     Ok((current.0 + 1..target.0).map(Timeline).filter(|t| !wal.join(file_name(*t)).exists()).collect())
 }
 
@@ -83,9 +87,9 @@ pub fn write(wal: &Path, end: Position, planned: &[Timeline]) -> Result<(), Plan
     Ok(())
 }
 
-/// Copies the last segment, up to `end`, to a segment of `timeline`, as a real switch of timelines does. Does nothing
-/// if `end` is the beginning of a segment, or if this member does not have the segment, because nobody can then stream
-/// it from here.
+/// Copies the last segment, up to `end`, to a segment of `timeline`, as a real timeline switch does. Does
+/// nothing if `end` is the start of a segment or this member lacks the segment, because no standby can then
+/// stream it from here.
 fn plant_segment(wal: &Path, end: Position, timeline: Timeline) -> Result<(), PlantError> {
     let Some((size, _)) = segments(wal)?.first().cloned() else { return Ok(()) };
     let rest = end.lsn.0 - size.start(end.lsn).0;
@@ -117,14 +121,16 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
     Ok(found)
 }
 
-/// Removes planted history files and segments durably, and ignores those that do not exist. No record is ever written
-/// on a planted timeline.
+/// Durably removes planted history files and segments, and ignores missing ones. This loses nothing, because
+/// no WAL record is ever written on a planted timeline.
 ///
-/// Call this before any start or stream, and then remove the list from the promise, unless the promotion has completed.
-/// That is the case when [`ControlData::reached`](crate::command::controldata::ControlData::reached) is above the
-/// planted timelines: standbys then need the files.
+/// Call this before the server starts or streams, and then remove the list from the promise. Do not call it
+/// after a completed promotion, because standbys then need the files. The promotion has completed if
+/// [`ControlData::reached`](crate::command::controldata::ControlData::reached) is above the planted
+/// timelines.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
-    // Begin with the lowest, because nobody must notice the highest without its segment.
+    // Remove the history files first, lowest id first, so that a startup process never finds the highest one
+    // without its segment.
     for timeline in planted {
         durable::remove(&wal.join(file_name(*timeline)))?;
     }
