@@ -1,4 +1,5 @@
-//! Files that released versions wrote to a member's volume are still found and read without loss.
+//! Tests that the files which released versions wrote to a member's volume are still found and read without
+//! loss.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -14,7 +15,7 @@ use postgres::{
 use samples::{assert_kept, samples, text};
 
 #[test]
-fn promises() {
+fn promises_are_read_and_rewritten() {
     for volume in samples("volumes") {
         let file = DurableFile::<Promise>::new(Layout::new(&volume).promise());
         let promise = file.load().unwrap().unwrap_or_else(|| panic!("{}: no promise", volume.display()));
@@ -26,7 +27,7 @@ fn promises() {
 }
 
 #[test]
-fn the_marker_of_an_unfinished_rewind() {
+fn the_marker_of_an_unfinished_rewind_is_recognized() {
     let mut found = 0;
     for volume in samples("volumes") {
         let layout = Layout::new(&volume);
@@ -41,7 +42,7 @@ fn the_marker_of_an_unfinished_rewind() {
 }
 
 #[tokio::test]
-async fn lists_of_diverged_log() {
+async fn manifests_of_diverged_wal_are_read() {
     let mut found = 0;
     for volume in samples("volumes") {
         for kept in diverged_wal::list_kept(&Layout::new(&volume)).await.unwrap() {

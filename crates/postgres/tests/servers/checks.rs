@@ -1,40 +1,33 @@
-//! SQL that must hold in a restored database: as whom it runs, and what counts as an answer.
+//! Tests the verification of a restored database: the role that SQL checks run as, which results pass, and
+//! `amcheck`.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use crate::common::{BOUND, Member, each_major};
-use postgres::Session;
+use postgres::amcheck::{Amcheck, list_databases};
 use postgres::checks::{CheckError, CheckSession};
-use postgres::process_work::ProcessWork;
-use postgres::roles::{Application, ensure_application};
 use postgres::settings::GateState;
-use postgres::stall::Sample;
 
-/// How long a check may do nothing here.
-const PATIENCE: Duration = Duration::from_millis(1500);
+use crate::common::{PgLab, PgMember, TIMEOUT, TestQueries, each_major};
 
-/// A server behind its gate, with a table of the application's in a schema that only the database's `search_path` names.
-async fn restored(mut member: Member) -> Member {
+/// Starts a server with a closed gate. The application has a table in a schema that only the database's
+/// `search_path` names.
+async fn restored(lab: &Arc<PgLab>) -> PgMember {
+    let mut member = PgMember::new(lab, 1);
     member.settings.hba.gate = GateState::Closed;
     member.settings.hba.checked = Some(("app".to_owned(), "app".to_owned()));
-    member.initialise().await;
-    let application = Application { owner: "app".to_owned(), database: "app".to_owned() };
-    ensure_application(&member.session().await, &application, "x").await.unwrap();
-    let app = Session::open_database(&member.layout, "app", BOUND).await.unwrap();
+    member.initialize().await;
+    member.create_application("app", "x").await;
+    let app = member.session_in("app").await;
     let shop = "CREATE SCHEMA shop AUTHORIZATION app; CREATE TABLE shop.orders AS SELECT 1 AS id;
         ALTER TABLE shop.orders OWNER TO app; ALTER DATABASE app SET search_path = shop;
         ALTER ROLE app SET statement_timeout = '100ms'";
-    app.batch("make a shop", shop).await.unwrap();
+    app.sql(shop).await;
     member
 }
 
-async fn check(member: &Member, sql: &str) -> Result<(), String> {
-    let mut session = CheckSession::open(&member.layout, "app", "app", BOUND).await.unwrap();
-    let (postmaster, process) = (member.pid().cast_signed(), session.process());
-    let sample = move || {
-        let work = ProcessWork::of_session(postmaster, process);
-        Sample { position: work.map(|work| work.run_time), patience: PATIENCE }
-    };
+async fn check(member: &PgMember, sql: &str) -> Result<(), String> {
+    let mut session = CheckSession::open(&member.layout, "app", "app", TIMEOUT).await.unwrap();
+    let sample = member.backend_progress(session.process());
     let first = session.check(sql, sample).await.map_err(|error| error.to_string());
     if !matches!(&first, Err(why) if why.starts_with("no progress")) {
         session.check("SELECT true", sample).await.expect("the next check is not disturbed");
@@ -43,7 +36,7 @@ async fn check(member: &Member, sql: &str) -> Result<(), String> {
 }
 
 each_major!(a_check_is_one_row_that_begins_with_true, async |lab| {
-    let one = restored(Member::new(&lab, 1)).await;
+    let one = restored(&lab).await;
     check(&one, "select count(*) > 0 from orders").await.unwrap();
     check(&one, "SELECT true, 'more' -- a comment").await.unwrap();
     check(&one, "SELECT pg_sleep(0.3) IS NOT NULL;").await.unwrap();
@@ -68,7 +61,7 @@ each_major!(a_check_is_one_row_that_begins_with_true, async |lab| {
 });
 
 each_major!(a_check_changes_nothing_and_never_becomes_superuser, async |lab| {
-    let one = restored(Member::new(&lab, 1)).await;
+    let one = restored(&lab).await;
     for (sql, why) in [
         (
             "WITH gone AS (DELETE FROM orders RETURNING true) SELECT true FROM gone",
@@ -85,32 +78,31 @@ each_major!(a_check_changes_nothing_and_never_becomes_superuser, async |lab| {
         assert!(error.starts_with(why), "{sql}: {error}");
     }
     check(&one, "SELECT session_user = 'app'").await.unwrap();
-    one.session().await.batch("make it superuser", "ALTER ROLE app SUPERUSER").await.unwrap();
-    let refused = CheckSession::open(&one.layout, "app", "app", BOUND).await.unwrap_err();
+    one.sql("ALTER ROLE app SUPERUSER").await;
+    let refused = CheckSession::open(&one.layout, "app", "app", TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, CheckError::Superuser(_)), "{refused}");
-    let other = CheckSession::open(&one.layout, "postgres", "app", BOUND).await.unwrap_err();
+    let other = CheckSession::open(&one.layout, "postgres", "app", TIMEOUT).await.unwrap_err();
     assert!(matches!(other, CheckError::Connect { .. }), "the gate is closed for everything else: {other}");
 });
 
 each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, async |lab| {
-    use postgres::amcheck::{Amcheck, list_databases};
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     let fill =
         "CREATE TABLE public.t (x int PRIMARY KEY); INSERT INTO public.t SELECT generate_series(1, 1000)";
-    session.batch("fill", fill).await.unwrap();
+    session.sql(fill).await;
     assert!(list_databases(&session).await.unwrap().contains(&"postgres".to_owned()));
-    // The owner of a database can set these for every session in it.
+    // The owner of a database can set these forevery session in it.
     let settings = "CREATE ROLE owner; ALTER DATABASE postgres SET role = owner;
         ALTER DATABASE postgres SET idle_in_transaction_session_timeout = 1";
-    session.batch("change the database's settings", settings).await.unwrap();
+    session.sql(settings).await;
     let check = async || Amcheck::open(&one.layout, "postgres").await.unwrap().run().await;
     check().await.unwrap();
     let installed = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";
-    assert_eq!(session.value::<i64>("count", installed, &[]).await.unwrap(), 0);
-    // A changed collation has the same effect as this: the index is declared as descending.
+    assert_eq!(session.get::<i64>(installed).await, 0);
+    // Declare the index as descending, which has the same effect as a changed collation.
     let damage = "UPDATE pg_index SET indoption = '3' WHERE indrelid = 'public.t'::regclass";
-    session.batch("damage", damage).await.unwrap();
+    session.sql(damage).await;
     let error = format!("{:?}", check().await.unwrap_err());
     assert!(error.contains("t_pkey"), "{error}");
 });

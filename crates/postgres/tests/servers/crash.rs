@@ -1,26 +1,27 @@
-//! Crashes the agent (by dropping its future) or the server (by killing it) after each step of an operation. A retry
-//! must finish the operation, or a rollback must undo it, without losing an acknowledged commit.
+//! Crashes the agent (by dropping its future) or the server (by killing it) after each step of an operation.
+//! A retry must finish the operation, or a rollback must undo it, without losing an acknowledged commit.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, Lab, Member, any_of, copy_below, each_major};
 use ha::{Lsn, Names, Position, Timeline};
 use postgres::command::rewind::{RewindError, is_dirty, rewind};
 use postgres::durable_file::DurableFile;
 use postgres::server::{Observation, StartCommand, remove_stale_files};
 use postgres::steps::{self, StepKind};
 use postgres::timeline_history::{History, file_name, planted_files};
-use postgres::{diverged_wal, promote, reload, seal, standby_mode};
+use postgres::{diverged_wal, reload, seal, standby_mode};
 
-/// Drops `work` after it has waited `waits` times, and then returns `None`. Each wait is the end of a step, such as an
-/// answer of the server, a flushed file or a line of a program's output.
+use crate::common::{
+    COPY_TIMEOUT, INSERT, PgLab, PgMember, TIMEOUT, copy_below, each_major, promote, wait_until_unused,
+};
+
+/// Drops `work` after it has suspended `waits` times, and then returns `None`. Each suspension marks a step,
+/// such as waiting for the server's answer, for a flush or for a line of a program's output.
 async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     let mut work = pin!(work);
     let mut left = waits;
@@ -38,76 +39,58 @@ async fn cut_short<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> 
     .await
 }
 
-/// Runs `cut_short` in its own runtime. Dropping the runtime waits for background work such as an fsync, which
-/// therefore cannot interfere with the next attempt.
-fn die_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
+/// Runs `cut_short` in its own runtime. Dropping the runtime waits for background work such as an fsync,
+/// which therefore cannot interfere with the next attempt.
+fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
     tokio::task::block_in_place(|| {
         let agent = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         agent.block_on(cut_short(work, waits))
     })
 }
 
-/// Waits until no process has this directory in its command line, because a killed program may leave a child.
-pub(crate) async fn wait_for_nobody(data: &Path) {
-    let data = data.to_str().unwrap().as_bytes();
-    let start = Instant::now();
-    loop {
-        let on_it = |entry: std::fs::DirEntry| {
-            let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            command.windows(data.len()).any(|part| part == data)
-        };
-        if !std::fs::read_dir("/proc").unwrap().flatten().any(on_it) {
-            return;
-        }
-        assert!(start.elapsed() < BOUND, "somebody works on the directory for ever");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// `cargo xtask test postgres --all` sets this variable to crash after every step instead of a sample.
-const EVERY: &str = "MATRIARCH_EVERY_STEP";
+const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 
-/// The limit of waits in one operation. It is high because a promotion on a busy disk polls every 2 ms.
-const LAST: usize = 5000;
+/// The most steps that one operation may take. It is high because a promotion on a busy disk polls every
+/// 2 ms.
+const MAX_STEPS: usize = 5000;
 
-/// The numbers of steps after which to crash. The gaps between them grow, because late steps only repeat one loop. With
-/// [`EVERY`] there are no gaps.
-struct Deaths {
+/// Yields the numbers of steps after which to crash. The gaps between them grow, because late steps only
+/// repeat one loop. With [`EVERY_STEP`] there are no gaps.
+struct CrashPoints {
     next: usize,
     every: bool,
 }
 
-impl Deaths {
+impl CrashPoints {
     fn new() -> Self {
-        Self { next: 0, every: std::env::var_os(EVERY).is_some() }
+        Self { next: 0, every: std::env::var_os(EVERY_STEP).is_some() }
     }
 
-    /// The next number of steps; `None` if the last attempt finished before its crash.
+    /// The next number of steps. `None` if the last attempt was `done` before it could crash.
     fn after(&mut self, done: bool) -> Option<usize> {
         if done {
             return None;
         }
         let now = self.next;
-        assert!(now < LAST, "the work is never done");
+        assert!(now < MAX_STEPS, "the work is never done");
         self.next += if self.every { 1 } else { 1 + now / 4 };
         Some(now)
     }
 }
 
 each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    one.set_names(any_of(&[&two])).await;
+    let (one, mut two) = PgMember::synchronous_pair(&lab).await;
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
-    let (mut deaths, mut done, mut rounds) = (Deaths::new(), false, 0);
-    while let Some(steps) = deaths.after(done) {
+    let (mut crash_points, mut done, mut rounds) = (CrashPoints::new(), false, 0);
+    while let Some(steps) = crash_points.after(done) {
         rounds += 1;
-        client.batch_execute("INSERT INTO public.t VALUES (1)").await.unwrap();
+        client.batch_execute(INSERT).await.unwrap();
         let acknowledged = one.flushed().await;
         let session = two.session().await;
-        let work = seal::stop_receiving(&two.layout, &session, &two.settings, BOUND);
-        let stopped = die_after(work, steps).is_some();
+        let work = seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT);
+        let stopped = crash_after(work, steps).is_some();
         drop(session);
         if rounds % 2 == 0 {
             // Crash the server, too. A member that may have sealed restarts without an upstream.
@@ -115,20 +98,19 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
             two.start_standby(None).await;
         }
         let session = two.session().await;
-        seal::stop_receiving(&two.layout, &session, &two.settings, BOUND).await.unwrap();
+        seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
         two.settings.protocol.upstream = None;
         let reader = two.reader().await;
         let mut connection = postgres::replication_connection::ReplicationConnection::new(&two.layout);
-        let work = seal::find_end_of_wal(&two.layout, &session, &mut connection, &reader, "pg", BOUND);
-        let cut = die_after(work, steps);
+        let work = seal::find_end_of_wal(&two.layout, &session, &mut connection, &reader, "pg", TIMEOUT);
+        let cut = crash_after(work, steps);
         done = stopped && cut.is_some();
         let end = two.find_end_of_wal().await;
         assert!(end.lsn >= acknowledged, "after {steps} steps: {end} < {acknowledged}");
         assert!(cut.is_none_or(|early| early.unwrap() == end));
         assert!(seal::has_no_walreceiver(&two.layout, &session, "pg").await.unwrap());
         assert_eq!(two.count("t").await, rounds);
-        two.settings.protocol.upstream = Some(one.upstream());
-        standby_mode::follow_upstream(&two.layout, &session, &two.settings, BOUND).await.unwrap();
+        two.follow(&one).await;
         two.wait_streaming().await;
     }
     println!("a seal died after {rounds} different steps");
@@ -136,42 +118,45 @@ each_major!(a_seal_that_died_after_any_step_is_finished_by_the_next, async |lab|
 });
 
 each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let two = Member::standby_of(&mut one, 2).await;
-    one.set_names(any_of(&[&two])).await;
-    one.client().await.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
-    let (mut deaths, mut done) = (Deaths::new(), false);
-    while let Some(steps) = deaths.after(done) {
+    let (one, two) = PgMember::synchronous_pair(&lab).await;
+    one.commit("CREATE TABLE public.t (x int)").await;
+    let (mut crash_points, mut done) = (CrashPoints::new(), false);
+    while let Some(steps) = crash_points.after(done) {
         let session = two.session().await;
-        done = die_after(seal::stop_receiving(&two.layout, &session, &two.settings, BOUND), steps).is_some();
+        done =
+            crash_after(seal::stop_receiving(&two.layout, &session, &two.settings, TIMEOUT), steps).is_some();
         drop(session);
         let session = two.session().await;
-        standby_mode::follow_upstream(&two.layout, &session, &two.settings, BOUND).await.unwrap();
+        standby_mode::follow_upstream(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
         let client = one.client().await;
-        let insert = client.batch_execute("INSERT INTO public.t VALUES (1)");
-        tokio::time::timeout(BOUND, insert).await.expect("acknowledged again").unwrap();
+        let insert = client.batch_execute(INSERT);
+        tokio::time::timeout(TIMEOUT, insert).await.expect("acknowledged again").unwrap();
         two.wait_replayed(one.flushed().await).await;
     }
 });
 
-/// Records and plants the files that a promotion to `target` needs.
-fn prepare(member: &Member, end: Position, target: Timeline) {
+/// Records and plants the history files that a promotion to `target` needs.
+fn plant_files(member: &PgMember, end: Position, target: Timeline) {
     let wal = member.layout.wal();
     let planned = planted_files::plan(&wal, end.timeline, target).unwrap();
-    DurableFile::new(member.layout.state_directory().join("planted.json")).store(&planned).unwrap();
+    planted_list(member).store(&planned).unwrap();
     planted_files::write(&wal, end, &planned).unwrap();
 }
 
-/// Restarts after a crash as the protocol requires: removes the planted files unless the data directory has reached
-/// `target`, and starts as a standby.
-async fn start_again(member: &mut Member, target: Timeline) -> Position {
+/// Stands in for the member's promise, which lists the planted timelines.
+fn planted_list(member: &PgMember) -> DurableFile<Vec<Timeline>> {
+    DurableFile::new(member.layout.state_directory().join("planted.json"))
+}
+
+/// Restarts after a crash as the protocol requires: removes the planted files unless the data directory has
+/// reached `target`, and starts as a standby.
+async fn start_again(member: &mut PgMember, target: Timeline) -> Position {
     if member.control().await.reached() != target {
-        let planted: DurableFile<Vec<Timeline>> =
-            DurableFile::new(member.layout.state_directory().join("planted.json"));
-        planted_files::remove(&member.layout.wal(), &planted.load().unwrap().unwrap_or_default()).unwrap();
+        let planted = planted_list(member).load().unwrap().unwrap_or_default();
+        planted_files::remove(&member.layout.wal(), &planted).unwrap();
     }
     member.start_standby(None).await;
-    assert!(matches!(member.observe().await, Observation::Standby(_)), "writable without an authority");
+    assert!(matches!(member.observe().await, Observation::Standby(_)), "it restarted as a primary");
     member.find_end_of_wal().await
 }
 
@@ -181,22 +166,22 @@ thread_local! {
 }
 
 /// The panic payload of a simulated crash.
-struct Death;
+struct SimulatedCrash;
 
 /// Runs `work` and crashes it after this many durable file changes. `None` if it crashed.
-fn die_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
+fn crash_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
     steps::set_watcher(|kind, _| {
         let Some(left) = FILES_LEFT.get().filter(|_| kind == StepKind::File) else { return };
         FILES_LEFT.set(Some(left - 1).filter(|left| *left > 0));
         if left == 1 {
-            resume_unwind(Box::new(Death));
+            resume_unwind(Box::new(SimulatedCrash));
         }
     });
     FILES_LEFT.set(Some(files));
     let done = catch_unwind(AssertUnwindSafe(work));
     FILES_LEFT.set(None);
     done.map_err(|cause| {
-        if !cause.is::<Death>() {
+        if !cause.is::<SimulatedCrash>() {
             resume_unwind(cause)
         }
     })
@@ -204,8 +189,7 @@ fn die_after_files<T>(files: usize, work: impl FnOnce() -> T) -> Option<T> {
 }
 
 each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
     // Make the WAL end in the middle of a segment, so that the segment has to be planted, too.
     one.make_table().await;
     two.wait_replayed(one.flushed().await).await;
@@ -217,72 +201,64 @@ each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
         let wal = two.layout.wal();
         let planned = planted_files::plan(&wal, end.timeline, target).unwrap();
         assert_eq!(planned.len(), 4, "an earlier one is left: {planned:?}");
-        DurableFile::new(two.layout.state_directory().join("planted.json")).store(&planned).unwrap();
-        let done = die_after_files(files, || planted_files::write(&wal, end, &planned).unwrap()).is_some();
+        planted_list(&two).store(&planned).unwrap();
+        let done = crash_after_files(files, || planted_files::write(&wal, end, &planned).unwrap()).is_some();
         assert_eq!(done, files == 6, "a segment and four histories");
-        // The segment comes first, then the highest history.
+        // The segment is written first, then the history files from the highest id down.
         let there = planned.iter().filter(|planted| wal.join(file_name(**planted)).exists());
         assert!(wal.join(&segment).exists());
         assert!(there.eq(planned.iter().skip(5_usize.saturating_sub(files))), "after {files} files");
         two.kill().await;
         assert_eq!(start_again(&mut two, target).await, end, "after {files} files");
     }
-    prepare(&two, end, target);
-    let session = two.session().await;
-    promote::promote(&session, target, BOUND).await.unwrap();
+    plant_files(&two, end, target);
+    two.promote(target).await;
 });
 
-each_major!(
-    a_promotion_that_died_after_any_step_is_no_primary_and_the_next_gets_a_new_timeline,
-    async |lab| {
-        let mut one = Member::primary(&lab, 1).await;
-        let mut two = Member::standby_of(&mut one, 2).await;
-        one.set_names(any_of(&[&two])).await;
-        one.client().await.batch_execute("CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
-        let mut end = two.seal().await;
-        one.kill().await;
-        let mut target = Timeline(3);
-        let (mut deaths, mut done) = (Deaths::new(), false);
-        while let Some(steps) = deaths.after(done) {
-            prepare(&two, end, target);
-            two.settings.protocol.names = Names::Placeholder;
-            two.settings.write_protocol(&two.layout).await.unwrap();
-            let session = two.session().await;
-            let work = promote::promote(&session, target, BOUND);
-            done = die_after(work, steps).is_some();
-            two.kill().await;
-            let again = start_again(&mut two, target).await;
-            assert!(again >= end, "{again} lost what was at {end}");
-            assert!(again.timeline == end.timeline || again.timeline == target, "{again}");
-            assert!(!done || again.timeline == target, "a promotion that was reported is gone: {again}");
-            end = again;
-            // A timeline is never tried twice, so the next record names a higher one (P24).
-            target = Timeline(target.0 + 3);
-        }
-        prepare(&two, end, target);
+each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timeline, async |lab| {
+    let (mut one, mut two) = PgMember::synchronous_pair(&lab).await;
+    one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;
+    let mut end = two.seal().await;
+    one.kill().await;
+    let mut target = Timeline(3);
+    let (mut crash_points, mut done) = (CrashPoints::new(), false);
+    while let Some(steps) = crash_points.after(done) {
+        plant_files(&two, end, target);
+        two.settings.protocol.names = Names::Placeholder;
+        two.settings.write_protocol(&two.layout).await.unwrap();
         let session = two.session().await;
-        reload::reload(&two.layout, &session, BOUND).await.unwrap();
-        let promoted = promote::promote(&session, target, BOUND).await.unwrap();
-        assert!(promoted.first_record > end.lsn);
-        assert_eq!(two.count("t").await, 1);
-        let history = History::load(&two.layout.wal(), target).unwrap().unwrap();
-        assert_eq!(history.fork_of(end.timeline), Some(end.lsn));
+        let work = promote(&session, target);
+        done = crash_after(work, steps).is_some();
+        two.kill().await;
+        let again = start_again(&mut two, target).await;
+        assert!(again >= end, "{again} lost what was at {end}");
+        assert!(again.timeline == end.timeline || again.timeline == target, "{again}");
+        assert!(!done || again.timeline == target, "a promotion that was reported is gone: {again}");
+        end = again;
+        // A timeline is never tried twice, so the next record names a higher one (P24).
+        target = Timeline(target.0 + 3);
     }
-);
+    plant_files(&two, end, target);
+    let session = two.session().await;
+    reload::reload(&two.layout, &session, TIMEOUT).await.unwrap();
+    let promoted = promote(&session, target).await.unwrap();
+    assert!(promoted.first_record > end.lsn);
+    assert_eq!(two.count("t").await, 1);
+    let history = History::load(&two.layout.wal(), target).unwrap().unwrap();
+    assert_eq!(history.fork_of(end.timeline), Some(end.lsn));
+});
 
-/// A killed former primary with diverged WAL, and the leader that it must rewind to.
-async fn diverged_pair(lab: &Arc<Lab>) -> (Member, Member, Position, Lsn) {
-    let mut one = Member::primary(lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    one.set_names(any_of(&[&two])).await;
-    one.client().await.batch_execute("CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
+/// Returns a killed former primary with diverged WAL, the new leader, the fork, and the end of the diverged
+/// WAL.
+async fn diverged_pair(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Lsn) {
+    let (mut one, mut two) = PgMember::synchronous_pair(lab).await;
+    one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;
     let end = two.seal().await;
     let lost = "SELECT pg_logical_emit_message(true, 'lost', repeat('x', 3000000))";
     one.session().await.rows("diverge", lost, &[]).await.unwrap();
     let written = one.flushed().await;
     one.kill().await;
-    let session = two.session().await;
-    promote::promote(&session, Timeline(2), BOUND).await.unwrap();
+    two.promote(Timeline(2)).await;
     two.checkpoint().await;
     two.admit(one.incarnation).await;
     (one, two, end, written)
@@ -296,15 +272,14 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
     let saved = lab.path().join("saved");
     copy_below(&one.layout.data(), &saved);
     let segment = one.control().await.segment;
-    let bound = Duration::from_secs(120);
     let (mut half, mut mended, mut rebuilt) = (0, 0, 0);
-    let (mut deaths, mut done) = (Deaths::new(), false);
-    while let Some(steps) = deaths.after(done) {
+    let (mut crash_points, mut done) = (CrashPoints::new(), false);
+    while let Some(steps) = crash_points.after(done) {
         std::fs::remove_dir_all(one.layout.data()).unwrap();
         copy_below(&saved, &one.layout.data());
         one.layout.prepare().unwrap();
         let keep = diverged_wal::keep_aside(&one.layout, segment, Some(end), diverged_wal::LIMIT);
-        die_after(keep, steps.min(1));
+        crash_after(keep, steps.min(1));
         let kept =
             diverged_wal::keep_aside(&one.layout, segment, Some(end), diverged_wal::LIMIT).await.unwrap();
         assert!(kept.is_some());
@@ -315,9 +290,9 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
         );
 
         let upstream = two.upstream();
-        let work = rewind(&lab.binaries, &one.layout, &upstream, one.incarnation, bound, |_| {});
-        done = die_after(work, steps).is_some();
-        wait_for_nobody(&one.layout.data()).await;
+        let work = rewind(&lab.binaries, &one.layout, &upstream, one.incarnation, COPY_TIMEOUT, |_| {});
+        done = crash_after(work, steps).is_some();
+        wait_until_unused(&one.layout.data()).await;
         let dirty = is_dirty(&one.layout);
         if dirty {
             half += 1;
@@ -325,10 +300,10 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
             let refused = StartCommand::new(&lab.binaries, &one.layout);
             assert!(refused.is_err(), "a directory that is half rewound would be started");
         }
-        match rewind(&lab.binaries, &one.layout, &upstream, one.incarnation, bound, |_| {}).await {
+        match one.rewind_to(&two).await {
             Ok(_) => mended += i32::from(dirty),
             Err(RewindError::Untouched(_) | RewindError::Run(_)) => {
-                // The data directory cannot be repaired: it has to be replaced, and its WAL is kept.
+                // A second rewind cannot repair the directory. The agent would keep its WAL and clone again.
                 rebuilt += 1;
                 continue;
             }
@@ -337,8 +312,7 @@ each_major!(a_rewind_that_died_after_any_step_is_never_started_half_done, async 
         assert!(!is_dirty(&one.layout));
         one.start_standby(Some(two.upstream())).await;
         one.wait_replayed(two.flushed().await).await;
-        one.wait_for("timeline 2", |o| matches!(o, Observation::Standby(s) if s.timeline == Timeline(2)))
-            .await;
+        one.wait_for_timeline(Timeline(2)).await;
         assert_eq!(one.count("t").await, 1);
         one.kill().await;
     }

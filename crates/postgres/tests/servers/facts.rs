@@ -1,5 +1,5 @@
-//! The numbered facts of PostgreSQL on which the protocol relies, on every major version. These tests check PostgreSQL
-//! itself rather than our functions, so they fail if a release changes a fact (§8).
+//! Tests the PostgreSQL behavior that the protocol relies on, by the numbers in `docs/protocol-facts.md`.
+//! These tests check PostgreSQL itself rather than this crate, so they fail if a release changes a fact (§8).
 
 mod cascade;
 mod commit;

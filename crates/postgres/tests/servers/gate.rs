@@ -1,128 +1,104 @@
-//! A closed gate keeps out all clients, including those that were still authenticating (P21, P25).
+//! Tests who may log in. A closed gate keeps out all clients, including those that were still authenticating
+//! (P21, P25).
 
 use std::time::Duration;
 
-use crate::common::{BOUND, Member, each_major, run};
 use postgres::passwords::Account;
-use postgres::reload::reload;
-use postgres::settings::{GateState, HbaLine, Reference, UserParameters};
+use postgres::settings::{GateState, HbaLine, Reference};
 use postgres::{Major, gate};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-async fn tcp(member: &Member) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
-    let (client, connection) = tokio_postgres::Config::new()
-        .host("127.0.0.1")
-        .port(member.layout.port())
-        .user("postgres")
-        .password("secret")
-        .connect(tokio_postgres::NoTls)
-        .await?;
-    tokio::spawn(async move {
-        let _ = connection.await;
-    });
-    Ok(client)
+use crate::common::{PgMember, TIMEOUT, TestQueries, connect, each_major, user_parameters};
+
+async fn connect_as_superuser(member: &PgMember) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
+    connect(member.tcp_config("postgres").password("secret")).await
 }
 
-/// A startup packet with these parameters.
-fn startup(parameters: &[u8]) -> Vec<u8> {
+/// Builds a startup packet with these parameters.
+fn startup_packet(parameters: &[u8]) -> Vec<u8> {
     let length = u32::try_from(parameters.len() + 8).unwrap();
     [&length.to_be_bytes(), b"\0\x03\0\0".as_slice(), parameters].concat()
 }
 
-#[test]
-fn p21_sessions_of_a_standby_end_before_it_could_let_them_write() {
-    run(module_path!(), "p21_sessions_of_a_standby_end_before_it_could_let_them_write", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let session = one.session().await;
-            postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
-            let mut two = Member::standby_of(&mut one, 2).await;
-            // Users may switch this off. Process titles then do not show which clients are authenticating.
-            let untitled = [("update_process_title".to_owned(), "off".to_owned())];
-            two.settings.user = UserParameters::new(untitled, []).unwrap();
-            two.settings.write(&two.layout).await.unwrap();
-            reload(&two.layout, &two.session().await, BOUND).await.unwrap();
-            // PostgreSQL does not list a worker without a database. The gate must not take it for a client.
-            session.batch("make the extension", "CREATE EXTENSION pg_prewarm").await.unwrap();
-            two.wait_replayed(one.flushed().await).await;
-            let start_worker = "SELECT autoprewarm_start_worker()";
-            two.session().await.batch("start a worker", start_worker).await.unwrap();
-            let over_socket = two.client().await;
-            let over_tcp = tcp(&two).await.unwrap();
-            over_tcp.batch_execute("BEGIN; SELECT 1").await.unwrap();
-            // A logical walsender, which can run any statement.
-            let socket = two.layout.socket_directory().join(format!(".s.PGSQL.{}", two.layout.port()));
-            let mut logical = tokio::net::UnixStream::connect(socket).await.unwrap();
-            let in_a_database = b"user\0postgres\0database\0postgres\0replication\0database\0\0";
-            logical.write_all(&startup(in_a_database)).await.unwrap();
-            let mut greeting = Vec::new();
-            while !greeting.ends_with(b"Z\0\0\0\x05I") {
-                greeting.push(logical.read_u8().await.expect("admitted"));
-            }
-            // A client that has connected but sent nothing.
-            let mut silent = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
-            // A client that has matched a line of `pg_hba.conf` but not sent its password yet.
-            let mut half = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
-            half.write_all(&startup(b"user\0postgres\0database\0postgres\0\0")).await.unwrap();
-            let mut first = [0; 1];
-            half.read_exact(&mut first).await.unwrap();
-            assert_eq!(&first, b"R", "asked for a password");
-            let starting = "SELECT count(*) FROM pg_stat_activity WHERE state = 'starting'";
-            let listed = two.session().await.value::<i64>("look", starting, &[]).await.unwrap() > 0;
-            assert_eq!(listed, lab.binaries.major() >= Major(18));
-
-            two.settings.hba = two.settings.hba.with_gate(GateState::Closed);
-            let session = two.session().await;
-            gate::close(&two.layout, &session, &two.settings, BOUND).await.unwrap();
-            assert!(over_socket.batch_execute("SELECT 1").await.is_err());
-            assert!(over_tcp.batch_execute("SELECT 1").await.is_err());
-            let mut rest = Vec::new();
-            let ended = tokio::time::timeout(Duration::from_secs(5), logical.read_to_end(&mut rest)).await;
-            assert!(ended.is_ok(), "logical replication is still connected");
-            for early in [&mut half, &mut silent] {
-                let mut rest = Vec::new();
-                let ended = tokio::time::timeout(Duration::from_secs(5), early.read_to_end(&mut rest)).await;
-                assert!(ended.is_ok(), "an early client is still connected");
-            }
-            let refused = tcp(&two).await.expect_err("refused");
-            assert_eq!(refused.code().unwrap().code(), "28000", "P25");
-            let again =
-                session.batch("start it again", start_worker).await.expect_err("the worker still runs");
-            assert!(format!("{again:?}").contains("already running"), "{again:?}");
-            // Replication goes on through the gate.
-            two.wait_streaming().await;
-            one.session().await.batch("write", "CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
-            two.wait_replayed(one.flushed().await).await;
-
-            two.settings.hba = two.settings.hba.with_gate(GateState::Open);
-            gate::open(&two.layout, &session, &two.settings, BOUND).await.unwrap();
-            tcp(&two).await.expect("admitted again").batch_execute("SELECT 1").await.unwrap();
-        })
-    });
-}
-
-/// Logs in over TCP. The error is the SQLSTATE of the refusal.
-async fn login(member: &Member, role: &str, password: Option<&str>) -> Result<(), String> {
-    let mut config = tokio_postgres::Config::new();
-    config.host("127.0.0.1").port(member.layout.port()).user(role).dbname("postgres");
-    if let Some(password) = password {
-        config.password(password);
-    }
-    let Err(error) = config.connect(tokio_postgres::NoTls).await else { return Ok(()) };
-    Err(error.code().map_or_else(|| error.to_string(), |code| code.code().to_owned()))
-}
-
-each_major!(no_line_of_a_users_lets_the_superuser_in_without_its_password, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
-    session.batch("as a user", "CREATE ROLE app LOGIN").await.unwrap();
+    let mut two = PgMember::standby_of(&mut one, 2).await;
+    // Without title updates, process titles do not show which clients are authenticating.
+    two.configure(user_parameters(&[("update_process_title", "off")], &[])).await;
+    // `pg_stat_activity` does not list a background worker without a database. Closing the gate must not
+    // mistake it for a client.
+    session.sql("CREATE EXTENSION pg_prewarm").await;
+    two.wait_replayed(one.flushed().await).await;
+    let start_worker = "SELECT autoprewarm_start_worker()";
+    two.sql(start_worker).await;
+    let over_socket = two.client().await;
+    let over_tcp = connect_as_superuser(&two).await.unwrap();
+    over_tcp.batch_execute("BEGIN; SELECT 1").await.unwrap();
+    // A logical walsender, which can run any statement.
+    let mut logical = tokio::net::UnixStream::connect(two.layout.socket()).await.unwrap();
+    let in_a_database = b"user\0postgres\0database\0postgres\0replication\0database\0\0";
+    logical.write_all(&startup_packet(in_a_database)).await.unwrap();
+    let mut greeting = Vec::new();
+    while !greeting.ends_with(b"Z\0\0\0\x05I") {
+        greeting.push(logical.read_u8().await.expect("admitted"));
+    }
+    // A client that has connected but sent nothing.
+    let mut silent = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
+    // A client that has matched a line of `pg_hba.conf` but not sent its password yet.
+    let mut half = tokio::net::TcpStream::connect(("127.0.0.1", two.layout.port())).await.unwrap();
+    half.write_all(&startup_packet(b"user\0postgres\0database\0postgres\0\0")).await.unwrap();
+    let mut first = [0; 1];
+    half.read_exact(&mut first).await.unwrap();
+    assert_eq!(&first, b"R", "asked for a password");
+    let starting = "SELECT count(*) FROM pg_stat_activity WHERE state = 'starting'";
+    let listed = two.session().await.get::<i64>(starting).await > 0;
+    assert_eq!(listed, lab.binaries.major() >= Major(18));
+
+    two.settings.hba = two.settings.hba.with_gate(GateState::Closed);
+    let session = two.session().await;
+    gate::close(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
+    assert!(over_socket.batch_execute("SELECT 1").await.is_err());
+    assert!(over_tcp.batch_execute("SELECT 1").await.is_err());
+    let mut rest = Vec::new();
+    let ended = tokio::time::timeout(Duration::from_secs(5), logical.read_to_end(&mut rest)).await;
+    assert!(ended.is_ok(), "logical replication is still connected");
+    for early in [&mut half, &mut silent] {
+        let mut rest = Vec::new();
+        let ended = tokio::time::timeout(Duration::from_secs(5), early.read_to_end(&mut rest)).await;
+        assert!(ended.is_ok(), "an early client is still connected");
+    }
+    let refused = connect_as_superuser(&two).await.expect_err("refused");
+    assert_eq!(refused.code().unwrap().code(), "28000", "P25");
+    let again = session.batch("start it again", start_worker).await.expect_err("the worker still runs");
+    assert!(format!("{again:?}").contains("already running"), "{again:?}");
+    // Replication continues while the gate is closed.
+    two.wait_streaming().await;
+    one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
+    two.wait_replayed(one.flushed().await).await;
+
+    two.settings.hba = two.settings.hba.with_gate(GateState::Open);
+    gate::open(&two.layout, &session, &two.settings, TIMEOUT).await.unwrap();
+    connect_as_superuser(&two).await.expect("admitted again").batch_execute("SELECT 1").await.unwrap();
+});
+
+/// Logs in to the database `postgres` over TCP. The error is the SQLSTATE of the refusal.
+async fn login(member: &PgMember, role: &str, password: Option<&str>) -> Result<(), String> {
+    member.login(role, "postgres", password).await
+}
+
+each_major!(no_user_line_admits_the_superuser_without_its_password, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
+    let session = one.session().await;
+    postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    session.sql("CREATE ROLE app LOGIN").await;
     for line in [
         "host all all 127.0.0.0/8 trust",
         "host all app,post\"gres\" 127.0.0.0 255.0.0.0 \"trust\" # everybody",
     ] {
         one.settings.hba.user_lines = vec![HbaLine::new(line).unwrap()];
-        gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
+        gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
         login(&one, "app", None).await.expect(line);
         login(&one, "postgres", Some("secret")).await.expect(line);
         login(&one, "postgres", None).await.expect_err(line);
@@ -131,36 +107,36 @@ each_major!(no_line_of_a_users_lets_the_superuser_in_without_its_password, async
     // A user's line that rejects the superuser still applies.
     let lines = ["host all postgres 127.0.0.0/8 reject", "host all all 127.0.0.0/8 trust"];
     one.settings.hba.user_lines = lines.map(|line| HbaLine::new(line).unwrap()).into();
-    gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
+    gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
     assert_eq!(login(&one, "postgres", Some("secret")).await, Err("28000".to_owned()));
     login(&one, "app", None).await.unwrap();
 });
 
 each_major!(a_superuser_that_is_kept_off_the_network_logs_in_through_the_socket, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
-    session.batch("as a user", "CREATE ROLE app LOGIN").await.unwrap();
+    session.sql("CREATE ROLE app LOGIN").await;
     for line in ["host all all 127.0.0.0/8 trust", "host all postgres 127.0.0.1/32 scram-sha-256"] {
         one.settings.hba.user_lines = vec![HbaLine::new(line).unwrap()];
         one.settings.hba.superuser_over_network = true;
-        gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
+        gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
         login(&one, "postgres", Some("secret")).await.expect(line);
         one.settings.hba.superuser_over_network = false;
-        gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
+        gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
         assert_eq!(login(&one, "postgres", Some("secret")).await, Err("28000".to_owned()), "{line}");
     }
     // The Unix socket needs no password, so psql in the pod works.
-    one.client().await.batch_execute("SELECT 1").await.unwrap();
+    one.commit("SELECT 1").await;
     // Members are not superusers, so they can still clone and stream.
-    Member::standby_of(&mut one, 2).await;
+    PgMember::standby_of(&mut one, 2).await;
 });
 
 each_major!(a_password_in_a_file_reaches_its_server_and_no_log, async |lab| {
     const PASSWORD: &str = r#"hunter2 "b", c\ #d$(k)\"#;
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    session.batch("as a user", "CREATE ROLE app LOGIN").await.unwrap();
+    session.sql("CREATE ROLE app LOGIN").await;
     // A mock LDAP server that reads the first message and disconnects.
     let ldap = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = ldap.local_addr().unwrap().port();
@@ -186,37 +162,32 @@ each_major!(a_password_in_a_file_reaches_its_server_and_no_log, async |lab| {
     let radius =
         "host all nobody all radius radiusservers=\"127.0.0.1,127.0.0.1\" radiussecrets=\"$(a),$(b)\"";
     one.settings.hba.user_lines = vec![with_files(&line)];
-    // PostgreSQL 19 has no RADIUS any more.
+    // PostgreSQL 19 has removed RADIUS.
     if lab.binaries.major().0 < 19 {
         one.settings.hba.user_lines.push(with_files(radius));
     }
-    gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap();
+    gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
     let shown = "SELECT options FROM pg_hba_file_rules WHERE auth_method = 'ldap'";
-    let options: Vec<String> = session.value("look", shown, &[]).await.unwrap();
+    let options: Vec<String> = session.get(shown).await;
     assert!(options.contains(&format!("ldapbindpasswd={PASSWORD}")), "{options:?}");
 
     login(&one, "app", Some("any")).await.expect_err("the directory hangs up");
-    let heard = tokio::time::timeout(BOUND, heard).await.unwrap().unwrap();
+    let heard = tokio::time::timeout(TIMEOUT, heard).await.unwrap().unwrap();
     assert!(
         heard.windows(PASSWORD.len()).any(|part| part == PASSWORD.as_bytes()),
         "it binds with another one"
     );
     let log = one.log();
-    assert!(log.contains("ldapbindpasswd=$(bind-password)\""), "the line is not told:\n{log}");
+    assert!(log.contains("ldapbindpasswd=$(bind-password)\""), "the line is not logged:\n{log}");
     assert!(!log.contains("hunter2"), "{log}");
 });
 
-#[test]
-fn a_broken_hba_file_is_no_closed_gate() {
-    run(module_path!(), "a_broken_hba_file_is_no_closed_gate", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let session = one.session().await;
-            let line = HbaLine::new("host all all 10.0.0.0/99 md5").unwrap();
-            one.settings.hba.user_lines = vec![line];
-            let error = gate::admit_members(&one.layout, &session, &one.settings, BOUND).await.unwrap_err();
-            assert!(matches!(&error, gate::GateError::Reload(_)), "{error:?}");
-            assert!(format!("{error:?}").contains("pg_hba.conf line"), "{error:?}");
-        })
-    });
-}
+each_major!(a_broken_hba_file_is_no_closed_gate, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
+    let session = one.session().await;
+    let line = HbaLine::new("host all all 10.0.0.0/99 md5").unwrap();
+    one.settings.hba.user_lines = vec![line];
+    let error = gate::admit_members(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap_err();
+    assert!(matches!(&error, gate::GateError::Reload(_)), "{error:?}");
+    assert!(format!("{error:?}").contains("pg_hba.conf line"), "{error:?}");
+});

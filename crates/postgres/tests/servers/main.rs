@@ -1,10 +1,7 @@
-//! The PostgreSQL facts P1–P28 and every step of this crate, on real servers of each installed major.
+//! Tests this crate, and the PostgreSQL behavior that the protocol relies on (P1–P30), on real servers of
+//! each installed major version.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test that fails says so by panicking, in its helpers too"
-)]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests and their helpers fail by panicking")]
 
 mod common;
 

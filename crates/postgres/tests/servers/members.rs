@@ -1,50 +1,45 @@
-//! Slots and roles of members that are gone.
+//! Tests that the slots and roles of removed members are dropped.
 
 use std::collections::BTreeSet;
 
-use crate::common::{Member, run};
 use ha::Incarnation;
 use postgres::replication::slots;
 use postgres::roles;
 
-#[test]
-fn only_slots_and_roles_of_removed_members_are_dropped() {
-    run(module_path!(), "only_slots_and_roles_of_removed_members_are_dropped", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let two = Member::standby_of(&mut one, 2).await;
-            let (kept, gone, owner) = (Incarnation(0x9), Incarnation(0xA), Incarnation(0xB));
-            for member in [kept, gone, owner] {
-                one.admit(member).await;
-            }
-            let session = one.session().await;
-            let strangers = "\
+use crate::common::{PgMember, TestQueries, each_major};
+
+each_major!(only_slots_and_roles_of_removed_members_are_dropped, async |lab| {
+    let (mut one, two) = PgMember::pair(&lab).await;
+    let (kept, gone, owner) = (Incarnation(0x9), Incarnation(0xA), Incarnation(0xB));
+    for member in [kept, gone, owner] {
+        one.admit(member).await;
+    }
+    let session = one.session().await;
+    let strangers = "\
 SELECT pg_create_physical_replication_slot('m_strange')::text,
        pg_create_physical_replication_slot('c_000000000000000a')::text";
-            session.rows("slots", strangers, &[]).await.unwrap();
-            let theirs = "\
+    session.rows("slots", strangers, &[]).await.unwrap();
+    let theirs = "\
 CREATE ROLE app REPLICATION LOGIN; CREATE TABLE public.owned (x int); ALTER TABLE public.owned OWNER TO m_000000000000000b";
-            session.batch("roles", theirs).await.unwrap();
+    session.sql(theirs).await;
 
-            let members = BTreeSet::from([kept]);
-            let set = |members: &[Incarnation]| members.iter().copied().collect::<BTreeSet<_>>();
-            let outcome = slots::drop_slots_except(&session, &members).await.unwrap();
-            assert_eq!(outcome.dropped, set(&[gone, owner]));
-            assert_eq!(outcome.in_use, set(&[two.incarnation]), "an active slot stays");
-            let outcome = slots::drop_slots_except(&session, &members).await.unwrap();
-            assert_eq!((outcome.dropped, outcome.in_use), (set(&[]), set(&[two.incarnation])));
-            let names = "SELECT string_agg(slot_name::text, ' ' ORDER BY slot_name::text COLLATE \"C\") FROM pg_replication_slots";
-            let left: String = session.value("list", names, &[]).await.unwrap();
-            assert_eq!(left, "c_000000000000000a m_0000000000000009 m_0000000000001002 m_strange");
+    let members = BTreeSet::from([kept]);
+    let set = |members: &[Incarnation]| members.iter().copied().collect::<BTreeSet<_>>();
+    let outcome = slots::drop_slots_except(&session, &members).await.unwrap();
+    assert_eq!(outcome.dropped, set(&[gone, owner]));
+    assert_eq!(outcome.in_use, set(&[two.incarnation]), "an active slot stays");
+    let outcome = slots::drop_slots_except(&session, &members).await.unwrap();
+    assert_eq!((outcome.dropped, outcome.in_use), (set(&[]), set(&[two.incarnation])));
+    let names = "SELECT string_agg(slot_name::text, ' ' ORDER BY slot_name::text COLLATE \"C\") FROM pg_replication_slots";
+    let left: String = session.get(names).await;
+    assert_eq!(left, "c_000000000000000a m_0000000000000009 m_0000000000001002 m_strange");
 
-            let outcome = roles::drop_roles_except(&session, &members).await.unwrap();
-            assert_eq!(outcome.dropped, set(&[gone]));
-            assert_eq!(outcome.in_use, set(&[two.incarnation, owner]), "it streams, and it owns something");
-            assert_eq!(roles::member_roles(&session).await.unwrap(), set(&[kept, two.incarnation, owner]));
-            let app = "SELECT count(*) FROM pg_roles WHERE rolname = 'app'";
-            assert_eq!(session.value::<i64>("count", app, &[]).await.unwrap(), 1);
-            // The standby whose slot and role are in use still streams.
-            two.wait_replayed(one.flushed().await).await;
-        })
-    });
-}
+    let outcome = roles::drop_roles_except(&session, &members).await.unwrap();
+    assert_eq!(outcome.dropped, set(&[gone]));
+    assert_eq!(outcome.in_use, set(&[two.incarnation, owner]), "it streams, and it owns something");
+    assert_eq!(roles::member_roles(&session).await.unwrap(), set(&[kept, two.incarnation, owner]));
+    let app = "SELECT count(*) FROM pg_roles WHERE rolname = 'app'";
+    assert_eq!(session.get::<i64>(app).await, 1);
+    // The standby whose slot and role are in use still streams.
+    two.wait_replayed(one.flushed().await).await;
+});

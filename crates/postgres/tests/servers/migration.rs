@@ -1,13 +1,12 @@
-//! Moves a database from a stock server into a member with the exact commands of `docs/migrate.md`.
+//! Tests the exact commands of `docs/migrate.md`, which move a database from a stock server into a member.
 
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 
 use postgres::passwords::{self, Account};
-use postgres::roles::{self, Application};
 
-use crate::common::{BOUND, Lab, Member, any_of, each_major};
+use crate::common::{PgLab, PgMember, TIMEOUT, any_of, each_major};
 use crate::stock::Stock;
 
 /// The test runs this page's `sh` blocks in order. They expect the two servers in `OLD` and `NEW`.
@@ -15,14 +14,14 @@ const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
 
 /// Runs shell scripts against both servers, with the client programs of their major version.
-struct Client {
-    lab: Arc<Lab>,
+struct MigrationShell {
+    lab: Arc<PgLab>,
     directory: PathBuf,
     old: String,
     new: String,
 }
 
-impl Client {
+impl MigrationShell {
     /// Runs a script and returns its output. It must succeed without warnings.
     async fn run(&self, script: &str) -> String {
         let programs = self.lab.binaries.program("psql");
@@ -36,7 +35,7 @@ impl Client {
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let output = tokio::time::timeout(BOUND, run).await.expect("ends in time").unwrap();
+        let output = tokio::time::timeout(TIMEOUT, run).await.expect("ends in time").unwrap();
         let complaints = String::from_utf8(output.stderr).unwrap();
         assert!(
             output.status.success() && complaints.is_empty(),
@@ -60,19 +59,17 @@ fn commands(page: &str) -> impl Iterator<Item = &str> {
 each_major!(a_database_of_a_stock_server_moves_in_without_an_error, async |lab| {
     lab.make_locale("en_US").await;
     let old = Stock::start(&lab, &["--locale=en_US.utf8"]).await;
-    let mut new = Member::primary(&lab, 1).await;
-    let standby = Member::standby_of(&mut new, 2).await;
+    let mut new = PgMember::primary(&lab, 1).await;
+    let standby = PgMember::standby_of(&mut new, 2).await;
     new.set_names(any_of(&[&standby])).await;
-    let session = new.session().await;
-    let application = Application { owner: "shop".to_owned(), database: "shop".to_owned() };
-    roles::ensure_application(&session, &application, "its new password").await.unwrap();
-    passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
+    new.create_application("shop", "its new password").await;
+    passwords::apply(&new.session().await, Account::Superuser, "secret").await.unwrap();
 
     let directory = lab.path().join("client");
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(directory.join("source.sql"), SOURCE).unwrap();
     let address = format!("host=127.0.0.1 port={} sslmode=require", new.layout.port());
-    let client = Client {
+    let client = MigrationShell {
         lab: lab.clone(),
         directory,
         old: format!("host={} user=postgres", old.socket().display()),

@@ -1,18 +1,17 @@
-//! Passwords from Secrets are applied without undoing what a user has changed by SQL.
+//! Tests that passwords from Secrets are applied without undoing what a user has changed by SQL.
 
-use std::time::Duration;
-
-use crate::common::{BOUND, Member, each_major};
 use ha::Timeline;
+use postgres::Session;
 use postgres::passwords::{Account, Difference, StoredPassword, apply};
 use postgres::roles::{Application, ensure_application};
 use postgres::scram::Verifier;
-use postgres::server::StopMode;
-use postgres::{Session, promote};
+
+use crate::common::{PgMember, ShutdownMode, TestQueries, each_major, promote};
 
 const APP: Account<'static> = Account::Application("app");
 
-/// Provisions the application with the Secret's password, as a leader does at its start.
+/// Creates the application and applies the Secret's password, as a leader does at its start. True if anything
+/// changed.
 async fn provision(session: &Session, password: &str) -> bool {
     let application = Application { owner: "app".to_owned(), database: "shop".to_owned() };
     let made = ensure_application(session, &application, password).await.unwrap();
@@ -23,22 +22,20 @@ async fn difference(session: &Session, password: &str) -> Option<Difference> {
     StoredPassword::read(session, APP).await.unwrap().difference(password).await
 }
 
-async fn logs_in(member: &Member, password: &str) -> bool {
-    let mut config = tokio_postgres::Config::new();
-    config.host("127.0.0.1").port(member.layout.port()).connect_timeout(Duration::from_secs(10));
-    config.user("app").dbname("shop").password(password).connect(tokio_postgres::NoTls).await.is_ok()
+async fn logs_in(member: &PgMember, password: &str) -> bool {
+    member.login("app", "shop", Some(password)).await.is_ok()
 }
 
 each_major!(a_password_that_was_changed_by_sql_outlives_a_failover, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     assert!(provision(&one.session().await, "first").await);
-    let mut two = Member::standby_of(&mut one, 2).await;
+    let mut two = PgMember::standby_of(&mut one, 2).await;
     assert!(logs_in(&one, "first").await);
-    one.session().await.batch("as a user", "ALTER ROLE app PASSWORD 'by SQL'").await.unwrap();
-    one.stop(StopMode::Fast).await;
+    one.sql("ALTER ROLE app PASSWORD 'by SQL'").await;
+    one.stop(ShutdownMode::Fast).await;
     two.seal().await;
     let session = two.session().await;
-    promote::promote(&session, Timeline(2), BOUND).await.unwrap();
+    promote(&session, Timeline(2)).await.unwrap();
 
     assert!(!provision(&session, "first").await, "nobody changed the Secret");
     assert!(logs_in(&two, "by SQL").await && !logs_in(&two, "first").await);
@@ -53,23 +50,24 @@ each_major!(a_password_that_was_changed_by_sql_outlives_a_failover, async |lab| 
     assert!(!log.contains("second") && !log.contains("SCRAM"), "{log}");
 });
 
-each_major!(a_secret_that_takes_over_what_was_changed_by_sql_ends_the_difference, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+each_major!(a_secret_can_adopt_a_password_that_was_set_by_sql, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
-    session.batch("as a user", "ALTER ROLE app PASSWORD 'by SQL'").await.unwrap();
+    session.sql("ALTER ROLE app PASSWORD 'by SQL'").await;
     assert!(provision(&session, "by SQL").await);
     assert_eq!(difference(&session, "by SQL").await, None);
     assert!(provision(&session, "first").await, "back to what it was is a change, too");
     assert!(logs_in(&one, "first").await);
 });
 
-each_major!(a_role_from_before_it_was_kept_what_was_applied_keeps_its_password, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+each_major!(a_role_without_a_marker_keeps_its_password, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
+    // Simulate a role that a release without marker roles has created.
     let released = "CREATE ROLE app LOGIN PASSWORD 'by SQL'";
-    session.batch("as a former version", released).await.unwrap();
-    session.batch("as a former version", "CREATE DATABASE shop OWNER app").await.unwrap();
+    session.sql(released).await;
+    session.sql("CREATE DATABASE shop OWNER app").await;
     provision(&session, "first").await;
     assert!(logs_in(&one, "by SQL").await);
     assert_eq!(difference(&session, "first").await, Some(Difference::Changed));
@@ -78,20 +76,20 @@ each_major!(a_role_from_before_it_was_kept_what_was_applied_keeps_its_password, 
 });
 
 each_major!(what_a_user_changes_of_the_applications_role_stays, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
     let changes = "ALTER ROLE app CREATEDB CONNECTION LIMIT 7 VALID UNTIL '2001-01-01'; \
                    ALTER ROLE app SET work_mem = '5MB'; CREATE ROLE other; GRANT other TO app; \
                    ALTER DATABASE shop OWNER TO other; REVOKE CONNECT ON DATABASE shop FROM PUBLIC";
-    session.batch("as a user", changes).await.unwrap();
+    session.sql(changes).await;
     let state = async || {
         const STATE: &str =
             "SELECT concat_ws(' ', rolcreatedb, rolconnlimit, rolvaliduntil, setconfig, datdba::regrole,
                                               datacl, pg_has_role('app', 'other', 'MEMBER'))
                                FROM pg_authid r JOIN pg_db_role_setting s ON s.setrole = r.oid, pg_database
                               WHERE rolname = 'app' AND datname = 'shop'";
-        session.value::<String>("look", STATE, &[]).await.unwrap()
+        session.get::<String>(STATE).await
     };
     let before = state().await;
     provision(&session, "first").await;
@@ -99,32 +97,25 @@ each_major!(what_a_user_changes_of_the_applications_role_stays, async |lab| {
     provision(&session, "second").await;
     assert_eq!(state().await, before);
 
-    session.batch("as a user", "ALTER ROLE app VALID UNTIL 'infinity' PASSWORD NULL").await.unwrap();
+    session.sql("ALTER ROLE app VALID UNTIL 'infinity' PASSWORD NULL").await;
     assert!(!provision(&session, "second").await);
     assert_eq!(difference(&session, "second").await, Some(Difference::NoPassword));
-    session
-        .batch("as a user", "SET password_encryption = md5; ALTER ROLE app PASSWORD 'second'")
-        .await
-        .unwrap();
+    session.sql("SET password_encryption = md5; ALTER ROLE app PASSWORD 'second'").await;
     assert!(!provision(&session, "second").await);
     assert_eq!(difference(&session, "second").await, Some(Difference::Md5));
 
-    session.batch("as a user", "DROP DATABASE shop").await.unwrap();
-    session.batch("as a user", "ALTER ROLE app RENAME TO renamed").await.unwrap();
+    session.sql("DROP DATABASE shop").await;
+    session.sql("ALTER ROLE app RENAME TO renamed").await;
     assert!(!provision(&session, "second").await);
-    assert!(provision(&session, "third").await, "it is kept that there was a change");
+    assert!(provision(&session, "third").await, "the marker records the new password");
     assert_eq!(difference(&session, "third").await, Some(Difference::NoRole));
     let made = "SELECT (SELECT count(*) FROM pg_database WHERE datname = 'shop')
                      + (SELECT count(*) FROM pg_roles WHERE rolname = 'app')";
-    assert_eq!(
-        session.value::<i64>("count", made, &[]).await.unwrap(),
-        0,
-        "what was dropped is not made again"
-    );
+    assert_eq!(session.get::<i64>(made).await, 0, "dropped objects are not created again");
 });
 
-each_major!(what_a_dump_of_another_database_brings_along_is_ignored, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+each_major!(a_marker_from_a_dump_of_another_cluster_is_ignored, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     provision(&session, "first").await;
     // Simulate restoring a `pg_dumpall` of another cluster, which includes its roles' verifiers.
@@ -133,10 +124,10 @@ each_major!(what_a_dump_of_another_database_brings_along_is_ignored, async |lab|
         Verifier::new("theirs").as_str(),
         Verifier::new("theirs").as_str()
     );
-    session.batch("restore", &restore).await.unwrap();
+    session.sql(&restore).await;
     provision(&session, "first").await;
     assert!(logs_in(&one, "theirs").await, "the dump's password was restored by SQL, and stays");
     let rights = "SELECT rolcanlogin OR rolsuper OR rolcreaterole OR rolreplication OR has_table_privilege('app', 'pg_authid', 'SELECT')
                     FROM pg_roles WHERE rolname = 'matriarch_app_secret'";
-    assert!(!session.value::<bool>("look", rights, &[]).await.unwrap());
+    assert!(!session.get::<bool>(rights).await);
 });

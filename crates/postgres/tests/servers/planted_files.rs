@@ -1,24 +1,26 @@
-//! When standbys need planted history files after a promotion, and when the files must be removed (P11).
+//! Tests when standbys need planted history files after a promotion, and when the files must be removed
+//! (P11).
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::common::{BOUND, Lab, Member, each_major};
 use ha::{Position, Timeline};
 use postgres::command::controldata::ClusterState;
-use postgres::promote;
-use postgres::server::{Observation, StopMode};
+use postgres::server::Observation;
 use postgres::timeline_history::{file_name, planted_files};
+
+use crate::common::{PgLab, PgMember, ShutdownMode, each_major, wait_until};
 
 const TARGET: Timeline = Timeline(4);
 
-/// Two standbys that have all WAL of a stopped primary. The first is prepared for a promotion to [`TARGET`].
-async fn planted(lab: &std::sync::Arc<Lab>) -> (Member, Member, Position, Vec<Timeline>) {
-    let mut one = Member::primary(lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
+/// Returns two standbys that have all WAL of a stopped primary, the end of that WAL, and the timelines that
+/// were planted on the first standby for a promotion to [`TARGET`].
+async fn planted(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Vec<Timeline>) {
+    let (mut one, mut two) = PgMember::pair(lab).await;
+    let mut three = PgMember::standby_of(&mut one, 3).await;
     one.write_many_pages().await;
-    one.session().await.batch("write", "CREATE TABLE public.t AS SELECT 1 AS x").await.unwrap();
-    one.stop(StopMode::Fast).await;
+    one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
+    one.stop(ShutdownMode::Fast).await;
     let end = two.seal().await;
     assert_eq!(three.seal().await, end, "a clean stop brings both to its end");
     let wal = two.layout.wal();
@@ -28,38 +30,33 @@ async fn planted(lab: &std::sync::Arc<Lab>) -> (Member, Member, Position, Vec<Ti
     (two, three, end, planned)
 }
 
-/// Points `three` at `two` as its upstream.
-async fn follows(three: &mut Member, two: &mut Member) {
+/// Makes `three` stream from `two`.
+async fn admit_and_follow(three: &mut PgMember, two: &mut PgMember) {
     two.admit(three.incarnation).await;
-    three.settings.protocol.upstream = Some(two.upstream());
-    let session = three.session().await;
-    postgres::standby_mode::follow_upstream(&three.layout, &session, &three.settings, BOUND).await.unwrap();
+    three.follow(two).await;
 }
 
-async fn wait_for_target(three: &Member, two: &Member) {
+async fn wait_for_target(three: &PgMember, two: &PgMember) {
     three.wait_replayed(two.flushed().await).await;
-    three.wait_for("its timeline", |o| matches!(o, Observation::Standby(s) if s.timeline == TARGET)).await;
+    three.wait_for_timeline(TARGET).await;
 }
 
-async fn wait_for_log(member: &Member, text: &str) {
-    let start = Instant::now();
-    while !member.log().contains(text) {
-        assert!(start.elapsed() < BOUND, "never says {text:?}\n{}", member.log());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+async fn wait_for_log(member: &PgMember, text: &str) {
+    wait_until(&format!("the log has {text:?}"), async || member.log().contains(text)).await;
 }
 
 each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
-    promote::promote(&two.session().await, TARGET, BOUND).await.unwrap();
-    // Hide an intermediate history file. The standby needs it although the new timeline's file lists all ancestors.
+    two.promote(TARGET).await;
+    // Hide an intermediate history file. The standby needs it although the new timeline's file lists all
+    // ancestors.
     let between = two.layout.wal().join(file_name(Timeline(2)));
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
-    follows(&mut three, &mut two).await;
+    admit_and_follow(&mut three, &mut two).await;
     wait_for_log(&three, "could not open file \"pg_wal/00000002.history\"").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let Observation::Standby(seen) = three.observe().await else { panic!("no standby") };
+    let seen = three.observe_standby().await;
     assert_eq!((seen.timeline, seen.replayed), (Timeline(1), Some(end.lsn)), "it follows without the file");
     std::fs::rename(&aside, &between).unwrap();
     wait_for_target(&three, &two).await;
@@ -67,13 +64,9 @@ each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
 
 each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab| {
     let (mut two, mut three, _, planned) = planted(&lab).await;
-    promote::promote(&two.session().await, TARGET, BOUND).await.unwrap();
+    two.promote(TARGET).await;
     two.kill().await;
     let control = two.control().await;
-    println!(
-        "{:?}, checkpoint on {}, minimum {:?}",
-        control.state, control.timeline, control.minimum_recovery_end
-    );
     assert_eq!((&control.state, control.timeline), (&ClusterState::InProduction, Timeline(1)));
     assert_eq!(control.reached(), TARGET, "{control:?}");
     assert!(planned.iter().all(|planted| *planted < control.reached()), "so they stay");
@@ -85,31 +78,24 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
     two.start_primary().await;
     let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
     assert_eq!(seen.timeline, TARGET);
-    follows(&mut three, &mut two).await;
+    admit_and_follow(&mut three, &mut two).await;
     wait_for_target(&three, &two).await;
 });
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // After this message, PostgreSQL fetches the parent's history only right before it writes the new timeline's.
+    // After this message, PostgreSQL next fetches the parent's history file right before it writes the new
+    // timeline's. The `restore_command` below pauses the promotion at that point.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());
     two.override_setting(&format!("restore_command = '{hold}'")).await;
     two.session().await.rows("promote", "SELECT pg_promote(false)", &[]).await.unwrap();
-    let start = Instant::now();
-    while !asked.exists() {
-        assert!(start.elapsed() < BOUND, "no promotion\n{}", two.log());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the promotion fetches the history", async || asked.exists()).await;
     two.kill().await;
     let segment = two.control().await.segment.file_name(TARGET, end.lsn);
     assert!(two.layout.wal().join(segment).exists(), "the new timeline has not begun");
     let control = two.control().await;
-    println!(
-        "{:?}, checkpoint on {}, minimum {:?}",
-        control.state, control.timeline, control.minimum_recovery_end
-    );
     assert_eq!(control.reached(), Timeline(1), "{control:?}");
 
     planted_files::remove(&two.layout.wal(), &planned).unwrap();

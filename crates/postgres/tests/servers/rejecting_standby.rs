@@ -1,16 +1,17 @@
-//! A restarted standby accepts no connections while a transaction with more than 64 subtransactions is open (P29).
+//! Tests sealing and promoting a restarted standby that accepts no connections, because a transaction with
+//! more than 64 subtransactions is open (P29).
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use postgres::rejecting_standby::{PromotionRequest, find_end_of_files, has_walreceiver};
-use postgres::server::{Observation, StopMode};
+use postgres::server::Observation;
 use postgres::subtransactions::find_overflowed;
 
-use crate::common::{BOUND, Member, any_of, run};
+use crate::common::{PgMember, ShutdownMode, TIMEOUT, each_major, wait_until};
 
 /// Opens a transaction with `count` savepoints, each of which inserts a row.
-async fn savepoints(on: &Member, count: usize) -> tokio_postgres::Client {
+async fn savepoints(on: &PgMember, count: usize) -> tokio_postgres::Client {
     let client = on.client().await;
     let mut script = "BEGIN;".to_owned();
     for number in 0..count {
@@ -20,62 +21,46 @@ async fn savepoints(on: &Member, count: usize) -> tokio_postgres::Client {
     client
 }
 
-#[test]
-fn p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promoted() {
-    run(module_path!(), "p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promoted", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let mut two = Member::standby_of(&mut one, 2).await;
-            one.set_names(any_of(&[&two])).await;
-            one.client().await.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
-            let open = savepoints(&one, 70).await;
-            let told = find_overflowed(&one.session().await).await.unwrap();
-            assert_eq!(told.len(), 1, "{told:?}");
-            let other = one.client().await;
-            other.batch_execute("INSERT INTO public.t VALUES (-1)").await.unwrap();
-            other.batch_execute("CHECKPOINT").await.unwrap();
-            two.wait_replayed(one.flushed().await).await;
-            two.stop(StopMode::Fast).await;
+each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promoted, async |lab| {
+    let (mut one, mut two) = PgMember::synchronous_pair(&lab).await;
+    one.commit("CREATE TABLE public.t (x int)").await;
+    let open = savepoints(&one, 70).await;
+    let overflowed = find_overflowed(&one.session().await).await.unwrap();
+    assert_eq!(overflowed.len(), 1, "{overflowed:?}");
+    let other = one.client().await;
+    other.batch_execute("INSERT INTO public.t VALUES (-1)").await.unwrap();
+    other.batch_execute("CHECKPOINT").await.unwrap();
+    two.wait_replayed(one.flushed().await).await;
+    two.stop(ShutdownMode::Fast).await;
 
-            two.try_start_standby_of(&one).await;
-            until("a stream", || has_walreceiver(&two.layout, "pg").unwrap()).await;
-            assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
-            two.stop(StopMode::Immediate).await;
+    two.try_start_standby_of(&one).await;
+    wait_until("a walreceiver runs", async || has_walreceiver(&two.layout, "pg").unwrap()).await;
+    assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
+    two.stop(ShutdownMode::Immediate).await;
 
-            // Restart without an upstream, as after a seal. The transaction never ends, because the primary is gone.
-            let flushed = one.flushed().await;
-            one.kill().await;
-            drop(open);
-            two.settings.protocol.upstream = None;
-            two.try_start_standby().await;
-            let control = two.control().await;
-            let reader = two.reader().await;
-            let end =
-                find_end_of_files(&two.layout, &reader, &control, BOUND).await.unwrap().expect("consistent");
-            assert_eq!(end.lsn, flushed, "everything that was streamed");
-            assert!(!has_walreceiver(&two.layout, "pg").unwrap());
-            two.wait_for("silence", |seen| matches!(seen, Observation::Starting { .. })).await;
+    // Restart without an upstream, as after a seal. The transaction never ends, because the primary is gone.
+    let flushed = one.flushed().await;
+    one.kill().await;
+    drop(open);
+    two.settings.protocol.upstream = None;
+    two.try_start_standby().await;
+    let control = two.control().await;
+    let reader = two.reader().await;
+    let end = find_end_of_files(&two.layout, &reader, &control, TIMEOUT).await.unwrap().expect("consistent");
+    assert_eq!(end.lsn, flushed, "everything that was streamed");
+    assert!(!has_walreceiver(&two.layout, "pg").unwrap());
+    two.wait_for("silence", |seen| matches!(seen, Observation::Starting { .. })).await;
 
-            let layout = two.layout.clone();
-            let request = PromotionRequest::write(&layout).unwrap();
-            let start = Instant::now();
-            while !matches!(two.observe().await, Observation::Primary(_)) {
-                assert!(start.elapsed() < BOUND, "it is not promoted");
-                request.signal().unwrap();
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            // The agent may repeat the request just after the promotion has begun.
-            request.signal().unwrap();
-            assert!(!layout.data().join("promote").exists(), "the request outlives the promotion");
-            assert_eq!(two.count("t").await, 1, "the open transaction's rows are not there");
-        })
-    });
-}
-
-async fn until(what: &str, holds: impl Fn() -> bool) {
+    let layout = two.layout.clone();
+    let request = PromotionRequest::write(&layout).unwrap();
     let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < BOUND, "no {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    while !matches!(two.observe().await, Observation::Primary(_)) {
+        assert!(start.elapsed() < TIMEOUT, "it is not promoted");
+        request.signal().unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
+    // The agent may repeat the request just after the promotion has begun.
+    request.signal().unwrap();
+    assert!(!layout.data().join("promote").exists(), "the request outlives the promotion");
+    assert_eq!(two.count("t").await, 1, "the open transaction's rows are not there");
+});

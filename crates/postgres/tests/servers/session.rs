@@ -1,35 +1,35 @@
-//! Users can neither shadow the catalog in the agent's sessions nor see password verifiers in them.
+//! Tests that users can neither shadow the catalog in the agent's sessions nor see password verifiers in
+//! them.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, Member, each_major};
 use postgres::Session;
 use postgres::databases::{Claim, PasswordSpec, RoleSpec, ensure_role};
 use postgres::passwords::{Account, apply};
 use postgres::scram::Verifier;
 
-/// Whether `pg_stat_activity` shows a verifier in another session, where a member of `pg_monitor` could read it.
+use crate::common::{PgMember, TestQueries, each_major, wait_until};
+
+/// Whether `pg_stat_activity` shows a verifier in another session, where a member of `pg_monitor` could read
+/// it.
 async fn sees_a_verifier(monitor: &Session) -> bool {
     const SHOWN: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                          WHERE query LIKE '%SCRAM-SHA-256$%' AND pid <> pg_backend_pid())";
-    monitor.value("look at what others do", SHOWN, &[]).await.unwrap()
+    monitor.get(SHOWN).await
 }
 
 each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |lab| {
     const MEANT: &str = "SELECT 'pg_roles'::regclass = 'pg_catalog.pg_roles'::regclass";
-    let one = Member::primary(&lab, 1).await;
-    for session in
-        [one.session().await, Session::open_database(&one.layout, "postgres", BOUND).await.unwrap()]
-    {
+    let one = PgMember::primary(&lab, 1).await;
+    for session in [one.session().await, one.session_in("postgres").await] {
         // A user's function or event trigger could create such a table in this session.
-        session.batch("as a user", "CREATE TEMPORARY TABLE pg_roles (rolname name)").await.unwrap();
-        assert!(session.value::<bool>("ask which one is meant", MEANT, &[]).await.unwrap());
+        session.sql("CREATE TEMPORARY TABLE pg_roles (rolname name)").await;
+        assert!(session.get::<bool>(MEANT).await);
     }
 });
 
 each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     let (session, monitor, user) = (one.session().await, one.session().await, one.client().await);
     // `pg_stat_activity` shows the last statement of an idle session.
     assert!(apply(&session, Account::Superuser, "secret").await.unwrap());
@@ -46,11 +46,7 @@ each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
     let making = one.session().await;
     let looking = async {
         const WAITS: &str = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)";
-        let start = Instant::now();
-        while !monitor.value::<bool>("look", WAITS, &[]).await.unwrap() {
-            assert!(start.elapsed() < BOUND, "nobody waits for the user's role");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until("the agent waits for the user's lock", async || monitor.get(WAITS).await).await;
         let seen = sees_a_verifier(&monitor).await;
         user.batch_execute("ROLLBACK").await.unwrap();
         seen

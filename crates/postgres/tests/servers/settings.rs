@@ -1,152 +1,116 @@
-//! Real servers read what we render.
+//! Tests that real servers accept and apply the rendered configuration files.
 
 use std::time::Duration;
 
-use crate::common::{BOUND, Member, run};
 use postgres::log_line::{LogLine, parse};
 use postgres::parameters::ValidationExtent;
-use postgres::settings::UserParameters;
 use postgres::{parameters, reload};
 
-fn user(pairs: &[(&str, &str)]) -> UserParameters {
-    UserParameters::new(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())), []).unwrap()
-}
+use crate::common::{PgMember, TIMEOUT, TestQueries, each_major, user_parameters};
 
-#[test]
-fn the_files_have_no_errors_and_every_protocol_setting_is_in_use() {
-    run(module_path!(), "the_files_have_no_errors_and_every_protocol_setting_is_in_use", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let session = one.session().await;
-            assert_eq!(reload::find_errors(&session).await.unwrap(), Vec::<String>::new());
-            let expected = one.settings.protocol.expected().unwrap();
-            let names: Vec<&str> = expected.keys().copied().collect();
-            let used = parameters::in_use(&session, &names).await.unwrap();
-            for (name, value) in expected {
-                let shown = used.get(name).unwrap_or_else(|| panic!("{name} does not exist"));
-                let same = *shown == value || shown == "(disabled)" && value.is_empty();
-                // The agent's session overrides `synchronous_commit`.
-                assert!(same || name == "synchronous_commit", "{name}: {shown:?}, not {value:?}");
-            }
+each_major!(the_files_have_no_errors_and_every_protocol_setting_is_in_use, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
+    let session = one.session().await;
+    assert_eq!(reload::find_errors(&session).await.unwrap(), Vec::<String>::new());
+    let expected = one.settings.protocol.lines().unwrap();
+    let names: Vec<&str> = expected.iter().map(|(name, _)| *name).collect();
+    let used = parameters::in_use(&session, &names).await.unwrap();
+    for (name, value) in expected {
+        let shown = used.get(name).unwrap_or_else(|| panic!("{name} does not exist"));
+        let same = *shown == value || shown == "(disabled)" && value.is_empty();
+        // The agent's session overrides `synchronous_commit`.
+        assert!(same || name == "synchronous_commit", "{name}: {shown:?}, not {value:?}");
+    }
 
-            one.settings.user =
-                user(&[("work_mem", "7MB"), ("max_connections", "50"), ("search_path", r#"a, "b'c""#)]);
-            one.settings.write(&one.layout).await.unwrap();
-            reload::reload(&one.layout, &session, BOUND).await.unwrap();
-            let fresh = one.session().await;
-            let used = parameters::in_use(&fresh, &["work_mem", "max_connections"]).await.unwrap();
-            assert_eq!(used.get("work_mem").map(String::as_str), Some("7MB"));
-            assert_eq!(used.get("max_connections").map(String::as_str), Some("100"));
-            let pending = parameters::pending_restart(&fresh).await.unwrap();
-            assert!(pending.contains("max_connections"), "{pending:?}");
-        })
+    let changed = [("work_mem", "7MB"), ("max_connections", "50"), ("search_path", r#"a, "b'c""#)];
+    one.configure(user_parameters(&changed, &[])).await;
+    let fresh = one.session().await;
+    let used = parameters::in_use(&fresh, &["work_mem", "max_connections"]).await.unwrap();
+    assert_eq!(used.get("work_mem").map(String::as_str), Some("7MB"));
+    assert_eq!(used.get("max_connections").map(String::as_str), Some("100"));
+    let pending = parameters::pending_restart(&fresh).await.unwrap();
+    assert!(pending.contains("max_connections"), "{pending:?}");
+});
+
+each_major!(a_value_that_postgres_rejects_is_found_before_it_reaches_a_server, async |lab| {
+    let mut one = PgMember::primary(&lab, 1).await;
+    let validate = async |pairs: &[(&str, &str)]| {
+        let candidate = user_parameters(pairs, &[]);
+        parameters::validate(&lab.binaries, &one.layout, &candidate, ValidationExtent::File, TIMEOUT)
+            .await
+            .unwrap()
+    };
+    assert_eq!(validate(&[("work_mem", "7MB"), ("some_extension.x", "1")]).await, Vec::<String>::new());
+    let problems = validate(&[("work_mem", "lots")]).await;
+    assert!(problems.iter().any(|p| p.contains("work_mem")), "{problems:?}");
+    let problems = validate(&[("no_such_parameter", "1")]).await;
+    assert!(problems.iter().any(|p| p.contains("no_such_parameter")), "{problems:?}");
+
+    one.settings.user = user_parameters(&[("work_mem", "lots")], &[]);
+    one.settings.write(&one.layout).await.unwrap();
+    let session = one.session().await;
+    let error = reload::reload(&one.layout, &session, Duration::from_millis(500)).await.unwrap_err();
+    assert!(format!("{error}").contains("work_mem"), "{error}");
+    one.settings.user = user_parameters(&[("max_connections", "lots")], &[]);
+    one.settings.write(&one.layout).await.unwrap();
+    let found = reload::find_errors(&one.session().await).await.unwrap();
+    assert!(found.iter().any(|p| p.contains("max_connections")), "{found:?}");
+});
+
+each_major!(the_log_is_read_back_and_cannot_be_forged, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    let forged = "SELECT 1/0 AS \"x\npg|1|1|1|checkpointer|00000|PANIC:  forged\"";
+    assert!(one.client().await.batch_execute(forged).await.is_err());
+    let log = one.log();
+    let messages: Vec<LogLine<'_>> = log.lines().map(parse).collect();
+    let error = messages.iter().find_map(|m| match m {
+        LogLine::Message { severity: "ERROR", sqlstate, backend, text, .. } => {
+            Some((*sqlstate, *backend, *text))
+        }
+        _ => None,
     });
-}
+    assert_eq!(error, Some(("22012", "client backend", "division by zero")), "{log}");
+    assert!(!messages.iter().any(|m| matches!(m, LogLine::Message { severity: "PANIC", .. })), "{log}");
+});
 
-#[test]
-fn a_value_that_postgres_rejects_is_found_before_it_reaches_a_server() {
-    run(module_path!(), "a_value_that_postgres_rejects_is_found_before_it_reaches_a_server", |lab| {
-        Box::pin(async move {
-            let mut one = Member::primary(&lab, 1).await;
-            let ask = async |parameters: UserParameters| {
-                parameters::validate(&lab.binaries, &one.layout, &parameters, ValidationExtent::File, BOUND)
-                    .await
-                    .unwrap()
-            };
-            assert_eq!(
-                ask(user(&[("work_mem", "7MB"), ("some_extension.x", "1")])).await,
-                Vec::<String>::new()
-            );
-            let problems = ask(user(&[("work_mem", "lots")])).await;
-            assert!(problems.iter().any(|p| p.contains("work_mem")), "{problems:?}");
-            let problems = ask(user(&[("no_such_parameter", "1")])).await;
-            assert!(problems.iter().any(|p| p.contains("no_such_parameter")), "{problems:?}");
-
-            one.settings.user = user(&[("work_mem", "lots")]);
-            one.settings.write(&one.layout).await.unwrap();
-            let session = one.session().await;
-            let error = reload::reload(&one.layout, &session, Duration::from_millis(500)).await.unwrap_err();
-            assert!(format!("{error}").contains("work_mem"), "{error}");
-            one.settings.user = user(&[("max_connections", "lots")]);
-            one.settings.write(&one.layout).await.unwrap();
-            let found = reload::find_errors(&one.session().await).await.unwrap();
-            assert!(found.iter().any(|p| p.contains("max_connections")), "{found:?}");
-        })
-    });
-}
-
-#[test]
-fn the_log_is_read_back_and_cannot_be_forged() {
-    run(module_path!(), "the_log_is_read_back_and_cannot_be_forged", |lab| {
-        Box::pin(async move {
-            let one = Member::primary(&lab, 1).await;
-            let forged = "SELECT 1/0 AS \"x\npg|1|1|1|checkpointer|00000|PANIC:  forged\"";
-            assert!(one.client().await.batch_execute(forged).await.is_err());
-            let log = one.log();
-            let messages: Vec<LogLine<'_>> = log.lines().map(parse).collect();
-            let error = messages.iter().find_map(|m| match m {
-                LogLine::Message { severity: "ERROR", sqlstate, backend, text, .. } => {
-                    Some((*sqlstate, *backend, *text))
-                }
-                _ => None,
-            });
-            assert_eq!(error, Some(("22012", "client backend", "division by zero")), "{log}");
-            assert!(
-                !messages.iter().any(|m| matches!(m, LogLine::Message { severity: "PANIC", .. })),
-                "{log}"
-            );
-        })
-    });
-}
-
-#[test]
-fn p15_whoever_lowered_synchronous_commit_is_named() {
-    run(module_path!(), "p15_whoever_lowered_synchronous_commit_is_named", |lab| {
-        Box::pin(async move {
-            let one = Member::primary(&lab, 1).await;
-            let session = one.session().await;
-            let make = "CREATE ROLE fast LOGIN; CREATE ROLE \"Od d\"; CREATE ROLE good; CREATE ROLE quorum";
-            session.batch("roles", make).await.unwrap();
-            session.batch("database", "CREATE DATABASE loose").await.unwrap();
-            // An ordinary role may change this setting for itself.
-            let own = "SET ROLE fast; ALTER ROLE fast SET synchronous_commit = off; RESET ROLE";
-            session.batch("lower", own).await.unwrap();
-            for lower in [
-                "ALTER ROLE \"Od d\" IN DATABASE loose SET synchronous_commit TO remote_write",
-                "ALTER DATABASE loose SET SYNCHRONOUS_COMMIT = 'LOCAL'",
-                "ALTER ROLE ALL SET synchronous_commit = 0",
-                "ALTER ROLE good SET synchronous_commit = remote_apply",
-                "ALTER ROLE quorum SET synchronous_commit = on",
-                "ALTER ROLE good IN DATABASE loose SET work_mem = '2MB'",
-            ] {
-                session.batch("lower", lower).await.unwrap();
-            }
-            // By default, a subscription confirms changes to its publisher that a failover may still lose.
-            let subscribe =
-                "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
-            session.batch("subscribe", subscribe).await.unwrap();
-            let found = parameters::lowered_synchronous_commit(&session).await.unwrap();
-            let mut found: Vec<String> = found.iter().map(ToString::to_string).collect();
-            found.sort();
-            assert_eq!(
-                found,
-                [
-                    "database \"loose\": synchronous_commit = LOCAL",
-                    "every role in every database: synchronous_commit = 0",
-                    "role \"Od d\" in database \"loose\": synchronous_commit = remote_write",
-                    "role \"fast\": synchronous_commit = off",
-                    "subscription \"copy\" in database \"postgres\": synchronous_commit = off",
-                ]
-            );
-            // With a lowered setting, a commit succeeds although no standby has flushed it.
-            session
-                .batch("undo", "ALTER ROLE ALL RESET synchronous_commit; CREATE TABLE public.t (x int)")
-                .await
-                .unwrap();
-            let client = one.client().await;
-            let acknowledged =
-                client.batch_execute("SET synchronous_commit = off; INSERT INTO public.t VALUES (1)");
-            tokio::time::timeout(BOUND, acknowledged).await.expect("acknowledged by nobody").unwrap();
-        })
-    });
-}
+each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    let session = one.session().await;
+    let make = "CREATE ROLE fast LOGIN; CREATE ROLE \"Od d\"; CREATE ROLE good; CREATE ROLE quorum";
+    session.sql(make).await;
+    session.sql("CREATE DATABASE loose").await;
+    // An ordinary role may change this setting for itself.
+    let own = "SET ROLE fast; ALTER ROLE fast SET synchronous_commit = off; RESET ROLE";
+    session.sql(own).await;
+    for lower in [
+        "ALTER ROLE \"Od d\" IN DATABASE loose SET synchronous_commit TO remote_write",
+        "ALTER DATABASE loose SET SYNCHRONOUS_COMMIT = 'LOCAL'",
+        "ALTER ROLE ALL SET synchronous_commit = 0",
+        "ALTER ROLE good SET synchronous_commit = remote_apply",
+        "ALTER ROLE quorum SET synchronous_commit = on",
+        "ALTER ROLE good IN DATABASE loose SET work_mem = '2MB'",
+    ] {
+        session.sql(lower).await;
+    }
+    // By default, a subscription confirms changes to its publisher that a failover may still lose.
+    let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
+    session.sql(subscribe).await;
+    let found = parameters::lowered_synchronous_commit(&session).await.unwrap();
+    let mut found: Vec<String> = found.iter().map(ToString::to_string).collect();
+    found.sort();
+    assert_eq!(
+        found,
+        [
+            "database \"loose\": synchronous_commit = LOCAL",
+            "every role in every database: synchronous_commit = 0",
+            "role \"Od d\" in database \"loose\": synchronous_commit = remote_write",
+            "role \"fast\": synchronous_commit = off",
+            "subscription \"copy\" in database \"postgres\": synchronous_commit = off",
+        ]
+    );
+    // With a lowered setting, a commit succeeds although no standby has flushed it.
+    session.sql("ALTER ROLE ALL RESET synchronous_commit; CREATE TABLE public.t (x int)").await;
+    let client = one.client().await;
+    let acknowledged = client.batch_execute("SET synchronous_commit = off; INSERT INTO public.t VALUES (1)");
+    tokio::time::timeout(TIMEOUT, acknowledged).await.expect("acknowledged by nobody").unwrap();
+});

@@ -1,16 +1,16 @@
-//! Slots keep WAL only up to a limit, and hold back VACUUM only while they are in use.
+//! Tests that slots retain WAL only up to a limit, and hold back VACUUM only while they are in use.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, Member, each_major};
 use ha::{Incarnation, Timeline};
+use postgres::Session;
 use postgres::replication::slots::{Slot, drop_lost_slots, ensure_slots, slots};
 use postgres::replication_connection::{ReplicationConnectionError, release_xmin};
-use postgres::server::StopMode;
 use postgres::settings::{UserParameters, WalRetention};
 use postgres::volume::wal_bytes;
-use postgres::{Session, promote, reload};
+
+use crate::common::{PgMember, ShutdownMode, TIMEOUT, TestQueries, each_major, user_parameters, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -20,26 +20,32 @@ async fn slot_of(session: &Session, member: Incarnation) -> Slot {
 }
 
 /// The oldest transaction whose rows the slot protects.
-async fn xmin_of(session: &Session, member: &Member) -> String {
+async fn xmin_of(session: &Session, member: &PgMember) -> String {
     let query = "SELECT xmin::text FROM pg_replication_slots WHERE slot_name = $1::text::name";
     let name = ha::types::application_name(member.incarnation);
     session.value("read an xmin", query, &[&name]).await.unwrap()
 }
 
-/// Replaces the user's parameters of a running member and reloads.
-async fn configure(member: &mut Member, user: UserParameters) {
-    member.settings.user = user;
-    member.settings.write(&member.layout).await.unwrap();
-    reload::reload(&member.layout, &member.session().await, BOUND).await.unwrap();
+/// The parameters of a small test server, plus `extra`.
+fn small_server_with(extra: &[(&str, &str)]) -> UserParameters {
+    user_parameters(&[&[("shared_buffers", "16MB"), ("max_worker_processes", "4")], extra].concat(), &[])
 }
 
-each_major!(the_log_stays_within_its_share_while_a_standby_is_away, async |lab| {
+/// Stops the primary `one`, promotes `two`, and makes `one` its standby.
+async fn switch_over(one: &mut PgMember, two: &mut PgMember) {
+    one.stop(ShutdownMode::Fast).await;
+    two.seal().await;
+    two.promote(Timeline(2)).await;
+    two.admit(one.incarnation).await;
+    one.start_standby(Some(two.upstream())).await;
+    one.wait_streaming().await;
+}
+
+each_major!(wal_stays_within_its_limit_while_a_standby_is_away, async |lab| {
     const VOLUME: u64 = 640 * MIB;
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     let retention = WalRetention::of_volume(VOLUME, VOLUME, one.control().await.segment);
-    let small = [("shared_buffers", "16MB"), ("max_worker_processes", "4")];
-    let small = small.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    configure(&mut one, UserParameters::new(small, []).unwrap().with_retention(retention)).await;
+    one.configure(small_server_with(&[]).with_retention(retention)).await;
     let session = one.session().await;
     assert_eq!(postgres::parameters::pending_restart(&session).await.unwrap(), BTreeSet::new());
 
@@ -56,7 +62,7 @@ each_major!(the_log_stays_within_its_share_while_a_standby_is_away, async |lab| 
     // The test does not wait for checkpoints, so allow the WAL of one more checkpoint interval.
     assert!(most < VOLUME / 2, "{} MiB", most / MIB);
 
-    session.batch("remove", "CHECKPOINT").await.unwrap();
+    session.sql("CHECKPOINT").await;
     assert!(slot_of(&session, away).await.is_lost());
     assert_eq!(ensure_slots(&session, &[away].into()).await.unwrap(), [away].into(), "it is of no use");
     let anew = slot_of(&session, away).await;
@@ -67,57 +73,45 @@ each_major!(the_log_stays_within_its_share_while_a_standby_is_away, async |lab| 
 each_major!(
     p28_a_slot_that_nobody_uses_holds_back_vacuum_after_a_switchover_until_it_is_released,
     async |lab| {
-        let feeding = || {
-            let user =
-                [("shared_buffers", "16MB"), ("max_worker_processes", "4"), ("hot_standby_feedback", "on")];
-            UserParameters::new(user.map(|(key, value)| (key.to_owned(), value.to_owned())), []).unwrap()
-        };
-        let mut one = Member::primary(&lab, 1).await;
+        let mut one = PgMember::primary(&lab, 1).await;
         one.make_table().await;
-        let mut two = Member::standby_of(&mut one, 2).await;
-        let mut three = Member::standby_of(&mut one, 3).await;
+        let mut two = PgMember::standby_of(&mut one, 2).await;
+        let mut three = PgMember::standby_of(&mut one, 3).await;
         for member in [&mut one, &mut two, &mut three] {
-            configure(member, feeding()).await;
+            member.configure(small_server_with(&[("hot_standby_feedback", "on")])).await;
         }
-        let has_xmin = async |member: &Member, of: &Member| {
-            let (session, start) = (member.session().await, Instant::now());
-            while !slot_of(&session, of.incarnation).await.has_xmin {
-                assert!(start.elapsed() < BOUND, "no feedback of {}", of.incarnation);
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+        let has_xmin = async |member: &PgMember, of: &PgMember| {
+            let session = member.session().await;
+            wait_until("the slot has an xmin", async || slot_of(&session, of.incarnation).await.has_xmin)
+                .await;
         };
         has_xmin(&one, &three).await;
-        let refused = release_xmin(&one.layout, three.incarnation, BOUND).await;
+        let refused = release_xmin(&one.layout, three.incarnation, TIMEOUT).await;
         assert!(matches!(refused, Err(ReplicationConnectionError::Refused(_))), "in use: {refused:?}");
 
         // Switch over. The third member then no longer streams from the first.
-        three.stop(StopMode::Fast).await;
-        one.stop(StopMode::Fast).await;
-        two.seal().await;
-        promote::promote(&two.session().await, Timeline(2), BOUND).await.unwrap();
-        two.admit(one.incarnation).await;
-        one.start_standby(Some(two.upstream())).await;
-        one.wait_streaming().await;
+        three.stop(ShutdownMode::Fast).await;
+        switch_over(&mut one, &mut two).await;
 
         let session = two.session().await;
         let fill = "INSERT INTO public.t SELECT generate_series(1, 1000)";
-        session.batch("fill", fill).await.unwrap();
-        session.batch("delete", "DELETE FROM public.t").await.unwrap();
+        session.sql(fill).await;
+        session.sql("DELETE FROM public.t").await;
         has_xmin(&two, &one).await;
         let former = one.session().await;
         let handed_on = xmin_of(&session, &one).await;
         assert_eq!(handed_on, xmin_of(&former, &three).await, "what holds back VACUUM is not this slot");
         // VACUUM truncates an emptied table, unless an `xmin` still protects its rows.
         let size = async || {
-            session.batch("vacuum", "VACUUM public.t").await.unwrap();
-            session.value::<i64>("measure", "SELECT pg_relation_size('public.t')", &[]).await.unwrap()
+            session.sql("VACUUM public.t").await;
+            session.get::<i64>("SELECT pg_relation_size('public.t')").await
         };
         assert_ne!(size().await, 0);
 
         for unused in [two.incarnation, three.incarnation] {
             let before = slot_of(&former, unused).await;
             assert!(before.has_xmin && !before.active, "{before:?}");
-            release_xmin(&one.layout, unused, BOUND).await.unwrap();
+            release_xmin(&one.layout, unused, TIMEOUT).await.unwrap();
             assert_eq!(
                 slot_of(&former, unused).await,
                 Slot { has_xmin: false, ..before },
@@ -126,7 +120,7 @@ each_major!(
         }
         let start = Instant::now();
         while size().await != 0 {
-            assert!(start.elapsed() < BOUND, "VACUUM removes nothing");
+            assert!(start.elapsed() < TIMEOUT, "VACUUM removes nothing");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -136,37 +130,20 @@ each_major!(nobody_makes_a_logical_slot_unless_a_plugin_is_allowed, async |lab| 
     const MAKE: &str = "SELECT slot_name::text FROM pg_create_logical_replication_slot('x', 'pgoutput')";
     const LOGICAL: &str = "SELECT count(*) FROM pg_replication_slots \
                             WHERE slot_type = 'logical' AND invalidation_reason IS NULL";
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
     one.session().await.rows("decode", MAKE, &[]).await.expect_err("a failover would lose it");
     if !postgres::version_differences::decodes_at_level_replica(lab.binaries.major()) {
         return;
     }
-    let allowing = || {
-        let user = [
-            ("shared_buffers", "16MB"),
-            ("max_worker_processes", "4"),
-            ("output_plugin_libraries", "pgoutput"),
-        ];
-        UserParameters::new(user.map(|(key, value)| (key.to_owned(), value.to_owned())), []).unwrap()
-    };
     for member in [&mut one, &mut two] {
-        configure(member, allowing()).await;
+        member.configure(small_server_with(&[("output_plugin_libraries", "pgoutput")])).await;
     }
     one.session().await.rows("decode", MAKE, &[]).await.unwrap();
 
     // A switchover leaves the logical slot on neither server, so the user has to create it again.
-    one.stop(StopMode::Fast).await;
-    two.seal().await;
-    promote::promote(&two.session().await, Timeline(2), BOUND).await.unwrap();
-    two.admit(one.incarnation).await;
-    one.start_standby(Some(two.upstream())).await;
-    one.wait_streaming().await;
+    switch_over(&mut one, &mut two).await;
     for member in [&one, &two] {
-        let (session, start) = (member.session().await, Instant::now());
-        while session.value::<i64>("count", LOGICAL, &[]).await.unwrap() != 0 {
-            assert!(start.elapsed() < BOUND, "{} keeps the slot\n{}", member.incarnation, member.log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let session = member.session().await;
+        wait_until("the logical slot is gone", async || session.get::<i64>(LOGICAL).await == 0).await;
     }
 });

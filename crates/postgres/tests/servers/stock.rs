@@ -1,22 +1,24 @@
-//! Compares a member with a server from plain `initdb` of the same version. An application must see no difference.
+//! Compares a member with a server from plain `initdb` of the same version. An application must see no
+//! difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 
 use postgres::Major;
 use postgres::command::initdb::{Initdb, LocaleProvider};
-use postgres::server::StopMode;
 use postgres::settings::{UserParameters, WalRetention};
 use postgres::wal::SegmentSize;
-use tokio_postgres::NoTls;
 
-use crate::common::{BOUND, Lab, Member, children, each_major};
+use crate::common::{
+    PgLab, PgMember, ShutdownMode, TIMEOUT, connect, each_major, user_parameters, wait_for_child,
+};
 
 /// The settings that may differ from a stock server, grouped by reason. All others must be equal.
 const MAY_DIFFER: &[(&str, &[&str])] = &[
     (
-        "where files, sockets and addresses of this very server are",
+        "paths and addresses are specific to each server",
         &[
             "cluster_name",
             "config_file",
@@ -32,7 +34,7 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "the election: a standby streams from the leader, is found by its slot, and notices a lost leader within seconds",
+        "elections: a standby streams from the leader through its slot, and detects a lost leader within seconds",
         &[
             "primary_conninfo",
             "primary_slot_name",
@@ -45,7 +47,7 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "room for standbys and for the workers of extensions from birth: raising these restarts every member",
+        "room for standbys and extension workers from the start, because raising these restarts every member",
         &[
             "max_replication_slots",
             "max_wal_senders",
@@ -55,11 +57,11 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
             "shared_memory_size_in_huge_pages",
         ],
     ),
-    ("a rewind needs hint bits in the log", &["wal_log_hints"]),
+    ("a rewind needs hint bits in the WAL", &["wal_log_hints"]),
     ("a failover loses logical slots", &["output_plugin_libraries"]),
-    ("standbys receive less", &["wal_compression"]),
+    ("standbys receive less WAL", &["wal_compression"]),
     (
-        "the log must fit on the volume",
+        "the WAL must fit on the volume",
         &["max_slot_wal_keep_size", "max_wal_size", "min_wal_size", "wal_keep_size"],
     ),
     (
@@ -68,13 +70,13 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
     ),
     ("`ALTER SYSTEM` would be undone: parameters are in the PostgresCluster", &["allow_alter_system"]),
     (
-        "the agent reads the log: English severities, a prefix of its own, one time zone",
+        "the agent parses the log, so it needs English severities, its own prefix and one time zone",
         &["lc_messages", "log_line_prefix", "log_lock_waits", "log_timezone"],
     ),
 ];
 
 /// Settings or catalog rows of a server, by name.
-type Facts = BTreeMap<String, String>;
+type NamedValues = BTreeMap<String, String>;
 
 const SETTINGS: &str = "SELECT name, coalesce(setting, '') FROM pg_settings";
 /// Leaves out OIDs and transaction ids, which differ between servers.
@@ -83,12 +85,12 @@ const DATABASES: &str = "SELECT datname::text, \
 const COLLATIONS: &str = "SELECT collname || ' ' || collencoding, (to_jsonb(c) - 'oid')::text \
      FROM pg_collation AS c";
 
-async fn facts(client: &tokio_postgres::Client, query: &str) -> Facts {
+async fn named_values(client: &tokio_postgres::Client, query: &str) -> NamedValues {
     client.query(query, &[]).await.unwrap().iter().map(|row| (row.get(0), row.get(1))).collect()
 }
 
-/// One line for each name whose value is not the same on both sides.
-fn differences(stock: &Facts, member: &Facts) -> BTreeMap<String, String> {
+/// Describes each name whose value differs between the two servers.
+fn differences(stock: &NamedValues, member: &NamedValues) -> BTreeMap<String, String> {
     let names: BTreeSet<&String> = stock.keys().chain(member.keys()).collect();
     let differ = names.into_iter().filter(|name| stock.get(*name) != member.get(*name));
     differ.map(|name| (name.clone(), format!("{:?} -> {:?}", stock.get(name), member.get(name)))).collect()
@@ -102,7 +104,7 @@ pub(crate) struct Stock {
 }
 
 impl Stock {
-    pub(crate) async fn start(lab: &Lab, options: &[&str]) -> Self {
+    pub(crate) async fn start(lab: &PgLab, options: &[&str]) -> Self {
         let (data, run) = (lab.path().join("stock"), lab.path().join("stock-run"));
         std::fs::create_dir(&run).unwrap();
         let made = tokio::process::Command::new(lab.binaries.program("initdb"))
@@ -125,7 +127,7 @@ impl Stock {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        Self { client: connect(&run).await, run, _server: server }
+        Self { client: connect_when_ready(&run).await, run, _server: server }
     }
 
     /// The directory of its socket.
@@ -134,40 +136,38 @@ impl Stock {
     }
 }
 
-async fn connect(run: &Path) -> tokio_postgres::Client {
+async fn connect_when_ready(run: &Path) -> tokio_postgres::Client {
     let mut config = tokio_postgres::Config::new();
     config.host_path(run).user("postgres").application_name("client");
     let start = std::time::Instant::now();
     loop {
-        match config.connect(NoTls).await {
-            Ok((client, connection)) => {
-                tokio::spawn(connection);
-                return client;
-            }
-            Err(error) => assert!(start.elapsed() < BOUND, "the stock server does not answer: {error}"),
+        match connect(&config).await {
+            Ok(client) => return client,
+            Err(error) => assert!(start.elapsed() < TIMEOUT, "the stock server does not answer: {error}"),
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
 /// A member with the agent's defaults and no user parameters.
-async fn member(lab: &std::sync::Arc<Lab>, initdb: &Initdb) -> Member {
-    let mut member = Member::new(lab, 1);
+async fn member(lab: &Arc<PgLab>, initdb: &Initdb) -> PgMember {
+    let mut member = PgMember::new(lab, 1);
     let retention = WalRetention::of_volume(10 << 30, 10 << 30, SegmentSize::new(16 << 20).unwrap());
     member.settings.user = UserParameters::default().with_retention(retention);
-    initdb.run(&lab.binaries, &member.layout, BOUND).await.unwrap();
+    initdb.run(&lab.binaries, &member.layout, TIMEOUT).await.unwrap();
     member.start_primary().await;
     member
 }
 
 /// Compares a new member with a server of plain `initdb` with these options.
-async fn must_equal_stock(lab: &std::sync::Arc<Lab>, initdb: &Initdb, options: &[&str]) {
+async fn assert_equals_stock(lab: &Arc<PgLab>, initdb: &Initdb, options: &[&str]) {
     let member = member(lab, initdb).await;
     let stock = Stock::start(lab, options).await;
     let client = member.client().await;
     let mut differ = BTreeMap::new();
     for query in [SETTINGS, DATABASES, COLLATIONS] {
-        differ.extend(differences(&facts(&stock.client, query).await, &facts(&client, query).await));
+        let expected = named_values(&stock.client, query).await;
+        differ.extend(differences(&expected, &named_values(&client, query).await));
     }
     for name in MAY_DIFFER.iter().flat_map(|(_, names)| *names) {
         differ.remove(*name);
@@ -176,55 +176,42 @@ async fn must_equal_stock(lab: &std::sync::Arc<Lab>, initdb: &Initdb, options: &
 }
 
 each_major!(a_member_is_set_up_as_a_stock_server, async |lab| {
-    must_equal_stock(&lab, &Initdb::default(), &["--locale=C.UTF-8"]).await;
+    assert_equals_stock(&lab, &Initdb::default(), &["--locale=C.UTF-8"]).await;
 });
 
 each_major!(a_member_sorts_by_icu_as_a_stock_server, async |lab| {
     let icu = LocaleProvider::Icu(Some("de-u-co-phonebk".to_owned()));
     let initdb = Initdb { provider: icu, ..Initdb::default() };
     let options = ["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=de-u-co-phonebk"];
-    must_equal_stock(&lab, &initdb, &options).await;
+    assert_equals_stock(&lab, &initdb, &options).await;
 });
 
-each_major!(a_member_sorts_by_itself_as_a_stock_server, async |lab| {
+each_major!(a_member_sorts_by_the_builtin_provider_as_a_stock_server, async |lab| {
     if lab.binaries.major() < Major(17) {
         return;
     }
     let initdb = Initdb { provider: LocaleProvider::Builtin(None), ..Initdb::default() };
-    must_equal_stock(&lab, &initdb, &["--locale=C.UTF-8", "--locale-provider=builtin"]).await;
+    assert_equals_stock(&lab, &initdb, &["--locale=C.UTF-8", "--locale-provider=builtin"]).await;
 });
 
 each_major!(programs_on_the_path_are_found, async |lab| {
     let member = member(&lab, &Initdb::default()).await;
     let copy = "CREATE TABLE public.t (x int); \
                 COPY public.t FROM PROGRAM 'echo 42 | gzip --stdout | gzip --decompress --stdout'";
-    member.session().await.batch("copy", copy).await.unwrap();
+    member.sql(copy).await;
     assert_eq!(member.count("t").await, 1);
 });
 
-/// Waits until the server has a process with these words in its title.
-async fn wait_for_process(member: &Member, title: &str) {
-    let start = std::time::Instant::now();
-    let is_it = |pid: &i32| {
-        let read = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&read).contains(title)
-    };
-    while !children(member.pid()).iter().any(is_it) {
-        assert!(start.elapsed() < BOUND, "no {title}");
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-}
-
 each_major!(a_librarys_background_worker_runs_on_primary_and_standby, async |lab| {
-    let mut one = Member::new(&lab, 1);
-    let as_its_standby = [("max_worker_processes".to_owned(), "4".to_owned())];
-    one.settings.user = UserParameters::new(as_its_standby, ["pg_prewarm".to_owned()]).unwrap();
-    one.initialise().await;
-    wait_for_process(&one, "autoprewarm leader").await;
-    one.session().await.batch("extension", "CREATE EXTENSION pg_prewarm").await.unwrap();
-    let mut two = Member::standby_of(&mut one, 2).await;
-    two.stop(StopMode::Fast).await;
+    let mut one = PgMember::new(&lab, 1);
+    // A standby needs at least the primary's value, and `standby_of` uses 4.
+    one.settings.user = user_parameters(&[("max_worker_processes", "4")], &["pg_prewarm"]);
+    one.initialize().await;
+    wait_for_child(one.pid(), "autoprewarm leader").await;
+    one.sql("CREATE EXTENSION pg_prewarm").await;
+    let mut two = PgMember::standby_of(&mut one, 2).await;
+    two.stop(ShutdownMode::Fast).await;
     two.settings.user = one.settings.user.clone();
     two.start_standby(Some(one.upstream())).await;
-    wait_for_process(&two, "autoprewarm leader").await;
+    wait_for_child(two.pid(), "autoprewarm leader").await;
 });

@@ -1,13 +1,13 @@
-//! `CREATE TABLESPACE` is refused because it would crash the standbys, unless the cluster has tablespaces already.
+//! Tests that `CREATE TABLESPACE`, which would crash the standbys, is refused unless the cluster has
+//! tablespaces already.
 
-use postgres::server::StopMode;
 use postgres::session::SqlError;
 use postgres::tablespaces;
 
-use crate::common::{Member, each_major};
+use crate::common::{PgMember, ShutdownMode, TestQueries, each_major};
 
 /// Runs `CREATE TABLESPACE` in a directory beside the data. The error is PostgreSQL's message.
-async fn make_tablespace(member: &Member, name: &str) -> Result<(), String> {
+async fn make_tablespace(member: &PgMember, name: &str) -> Result<(), String> {
     let location = member.layout.volume().join(name);
     std::fs::create_dir(&location).unwrap();
     let make = format!("CREATE TABLESPACE {name} LOCATION '{}'", location.display());
@@ -19,34 +19,33 @@ async fn make_tablespace(member: &Member, name: &str) -> Result<(), String> {
 }
 
 each_major!(a_primary_refuses_a_tablespace_and_its_standby_goes_on, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
     tablespaces::refuse(&one.layout).await.unwrap();
     let refused = make_tablespace(&one, "fast").await.unwrap_err();
     assert!(refused.starts_with("could not create symbolic link \"pg_tblspc/"), "{refused}");
     two.wait_replayed(one.flushed().await).await;
 
     // A promoted standby must refuse tablespaces before it admits clients.
-    one.stop(StopMode::Fast).await;
+    one.stop(ShutdownMode::Fast).await;
     let session = two.session().await;
-    session.batch("promote", "SELECT pg_promote()").await.unwrap();
+    session.sql("SELECT pg_promote()").await;
     tablespaces::refuse(&two.layout).await.unwrap();
     let refused = make_tablespace(&two, "fast").await.unwrap_err();
     assert!(refused.starts_with("could not create symbolic link"), "{refused}");
-    two.stop(StopMode::Fast).await;
+    two.stop(ShutdownMode::Fast).await;
 });
 
 each_major!(a_database_with_tablespaces_keeps_them, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     // Simulate a cluster that has a tablespace already.
     let links = one.layout.data().join("pg_tblspc");
     std::fs::set_permissions(&links, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     make_tablespace(&one, "fast").await.unwrap();
-    one.stop(StopMode::Fast).await;
+    one.stop(ShutdownMode::Fast).await;
     one.start_primary().await;
     tablespaces::refuse(&one.layout).await.unwrap();
     make_tablespace(&one, "faster").await.unwrap();
     let session = one.session().await;
-    session.batch("use it", "CREATE TABLE public.t (x int) TABLESPACE fast").await.unwrap();
-    session.batch("drop it", "DROP TABLESPACE faster").await.unwrap();
+    session.sql("CREATE TABLE public.t (x int) TABLESPACE fast").await;
+    session.sql("DROP TABLESPACE faster").await;
 });

@@ -1,48 +1,42 @@
-//! P27: who streams from a standby that is promoted.
+//! Tests what a cascading standby reports when its upstream standby is promoted (P27).
 
-use std::time::{Duration, Instant};
-
-use crate::common::{BOUND, Member, any_of, each_major, flushed_by, send};
 use ha::Timeline;
-use postgres::promote::promote;
 use postgres::replication::standbys::walsenders;
 use rustix::process::Signal;
 
-/// Makes `three` stream from the standby `two`, whose commits will wait for it.
-async fn attach(two: &mut Member, three: &mut Member) {
+use crate::common::{PgMember, any_of, each_major, flushed_by, promote, send_signal, wait_until};
+
+/// Makes `three` stream from the standby `two`, and makes it the synchronous standby of `two`.
+async fn attach(two: &mut PgMember, three: &mut PgMember) {
     two.admit(three.incarnation).await;
     two.settings.protocol.names = any_of(&[three]);
-    two.settings.write_protocol(&two.layout).await.unwrap();
-    postgres::reload::reload(&two.layout, &two.session().await, BOUND).await.unwrap();
-    three.settings.protocol.upstream = Some(two.upstream());
-    let session = three.session().await;
-    postgres::standby_mode::follow_upstream(&three.layout, &session, &three.settings, BOUND).await.unwrap();
+    two.reload_protocol().await;
+    three.follow(two).await;
     three.wait_streaming().await;
 }
 
 each_major!(p27_what_was_flushed_of_a_lost_record_passes_for_the_new_timelines_first_one, async |lab| {
-    let mut one = Member::with_small_buffers(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
+    let mut one = PgMember::with_small_buffers(&lab, 1).await;
+    let mut two = PgMember::standby_of(&mut one, 2).await;
+    let mut three = PgMember::standby_of(&mut one, 3).await;
     let part = one.kill_in_a_record(&two).await;
     let end = two.seal().await;
     three.seal().await;
     attach(&mut two, &mut three).await;
     let session = two.session().await;
-    let start = Instant::now();
-    while !flushed_by(&walsenders(&session).await.unwrap(), part).contains(&three.incarnation) {
-        assert!(start.elapsed() < BOUND, "the part is not handed on");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    // It hears of no new timeline.
+    wait_until("the partial record reaches the cascading standby", async || {
+        flushed_by(&walsenders(&session).await.unwrap(), part).contains(&three.incarnation)
+    })
+    .await;
+    // Freeze the walreceiver, so that `three` receives nothing of the new timeline.
     let receiver = three.process("walreceiver").await;
-    send(receiver, Signal::STOP);
-    let promoted = promote(&session, Timeline(2), BOUND).await.unwrap();
+    send_signal(receiver, Signal::STOP);
+    let promoted = promote(&session, Timeline(2)).await.unwrap();
     assert!(promoted.first_record > end.lsn && promoted.first_record < part);
     let seen = walsenders(&session).await.unwrap();
     assert!(
         flushed_by(&seen, promoted.first_record).contains(&three.incarnation),
-        "PostgreSQL has learnt to tell them apart: {seen:?}"
+        "PostgreSQL now distinguishes flush positions by timeline: {seen:?}"
     );
-    send(receiver, Signal::CONT);
+    send_signal(receiver, Signal::CONT);
 });

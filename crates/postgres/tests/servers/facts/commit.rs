@@ -1,20 +1,20 @@
-//! How a commit that waits for standbys behaves, and what releases it (P1–P6, P10, P15, P16).
+//! Tests how a commit that waits for standbys behaves, and what releases it (P1–P6, P10, P15, P16).
 
 use std::future::poll_fn;
 use std::time::Duration;
 
-use crate::common::{BOUND, INSERT, Member, any_of, each_major};
 use ha::Names;
 use tokio_postgres::AsyncMessage;
 
+use crate::common::{INSERT, PgMember, TIMEOUT, TestQueries, any_of, each_major};
+
 /// A statement without an answer after this time counts as blocked.
-const A_WHILE: Duration = Duration::from_millis(500);
+const BLOCKED_AFTER: Duration = Duration::from_millis(500);
 
 const CANCEL: &str = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 each_major!(p01_a_waiting_commit_is_hidden_on_the_primary_and_shown_on_a_standby, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let two = Member::standby_of(&mut one, 2).await;
+    let (one, two) = PgMember::pair(&lab).await;
     one.make_table().await;
     let waiting = one.waiting_commit().await;
     two.wait_replayed(one.flushed().await).await;
@@ -23,16 +23,9 @@ each_major!(p01_a_waiting_commit_is_hidden_on_the_primary_and_shown_on_a_standby
 });
 
 each_major!(p02_cancelling_the_wait_looks_like_success_but_for_a_warning, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     one.make_table().await;
-    let (client, mut connection) = tokio_postgres::Config::new()
-        .host_path(one.layout.socket_directory())
-        .port(one.layout.port())
-        .user("postgres")
-        .application_name("client")
-        .connect(tokio_postgres::NoTls)
-        .await
-        .unwrap();
+    let (client, mut connection) = one.client_config().connect(tokio_postgres::NoTls).await.unwrap();
     let notices = tokio::spawn(async move {
         let mut notices = Vec::new();
         while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
@@ -57,43 +50,38 @@ each_major!(p02_cancelling_the_wait_looks_like_success_but_for_a_warning, async 
 });
 
 each_major!(p03_a_statement_timeout_ends_the_wait_inside_do_and_not_of_a_plain_commit, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     one.make_table().await;
     let client = one.client().await;
     client.batch_execute("SET statement_timeout = '100ms'").await.unwrap();
-    let wait = tokio::time::timeout(A_WHILE, client.execute(INSERT, &[])).await;
+    let wait = tokio::time::timeout(BLOCKED_AFTER, client.execute(INSERT, &[])).await;
     assert!(wait.is_err(), "{wait:?}");
     let other = one.client().await;
     other.batch_execute("SET statement_timeout = '100ms'").await.unwrap();
     let inside = "DO $$ BEGIN INSERT INTO public.t VALUES (2); COMMIT; END $$";
-    let ended = tokio::time::timeout(BOUND, other.batch_execute(inside)).await;
+    let ended = tokio::time::timeout(TIMEOUT, other.batch_execute(inside)).await;
     assert!(ended.is_ok(), "the wait inside DO goes on");
     assert_eq!(one.count("t").await, 1, "its commit is local; that of the plain one still waits");
     let procedure = "CREATE PROCEDURE public.p() LANGUAGE plpgsql AS $$ BEGIN INSERT INTO public.t VALUES (3); COMMIT; END $$";
-    one.session()
-        .await
-        .batch("a procedure", &format!("SET synchronous_commit = local; {procedure}"))
-        .await
-        .unwrap();
-    let ended = tokio::time::timeout(BOUND, other.batch_execute("CALL public.p()")).await;
+    one.sql(&format!("SET synchronous_commit = local; {procedure}")).await;
+    let ended = tokio::time::timeout(TIMEOUT, other.batch_execute("CALL public.p()")).await;
     assert!(ended.is_ok(), "the wait inside CALL goes on");
     assert_eq!(one.count("t").await, 2);
 });
 
 each_major!(p05_an_empty_value_releases_every_waiter_as_acknowledged, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     one.make_table().await;
     let waiting = [one.waiting_commit().await, one.waiting_commit().await];
     one.set_names(Names::Alone).await;
     for waiter in waiting {
-        let answer = tokio::time::timeout(BOUND, waiter).await.expect("released").unwrap();
+        let answer = tokio::time::timeout(TIMEOUT, waiter).await.expect("released").unwrap();
         assert_eq!(answer.unwrap(), 1, "acknowledged by nobody");
     }
 });
 
 each_major!(p06_a_restart_and_a_promotion_show_what_nobody_acknowledged, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let two = Member::standby_of(&mut one, 2).await;
+    let (mut one, two) = PgMember::pair(&lab).await;
     one.make_table().await;
     let waiting = one.waiting_commit().await;
     two.wait_replayed(one.flushed().await).await;
@@ -110,20 +98,20 @@ each_major!(p06_a_restart_and_a_promotion_show_what_nobody_acknowledged, async |
 });
 
 each_major!(p10_the_primarys_own_position_moves_without_any_acknowledgement, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let absent = Member::new(&lab, 9);
+    let mut one = PgMember::primary(&lab, 1).await;
+    let absent = PgMember::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
     one.make_table().await;
     let waiting = one.waiting_commit().await;
     let before = one.flushed().await;
-    one.session().await.batch("checkpoint", "CHECKPOINT").await.unwrap();
+    one.sql("CHECKPOINT").await;
     let after = one.flushed().await;
     assert!(after > before, "{after} is not beyond {before}");
     assert!(!waiting.is_finished(), "nobody acknowledged");
 });
 
 each_major!(p15_alter_system_beats_the_rendered_file_where_it_is_allowed_and_is_noticed, async |lab| {
-    let one = Member::primary(&lab, 1).await;
+    let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     assert!(!one.settings.write_protocol(&one.layout).await.unwrap(), "as rendered");
     let altered = session.batch("alter", "ALTER SYSTEM SET synchronous_commit = off").await;
@@ -135,8 +123,7 @@ each_major!(p15_alter_system_beats_the_rendered_file_where_it_is_allowed_and_is_
 });
 
 each_major!(p16_a_standby_and_the_primary_show_two_commits_in_different_orders, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let two = Member::standby_of(&mut one, 2).await;
+    let (one, two) = PgMember::pair(&lab).await;
     one.make_table().await;
     let waiting = one.waiting_commit().await;
     two.wait_replayed(one.flushed().await).await;
@@ -145,8 +132,8 @@ each_major!(p16_a_standby_and_the_primary_show_two_commits_in_different_orders, 
     let second = "SET synchronous_commit = local; INSERT INTO public.t VALUES (2)";
     client.batch_execute(second).await.unwrap();
     let sum = "SELECT coalesce(sum(x), 0)::bigint FROM public.t";
-    let on_primary: i64 = one.session().await.value("read", sum, &[]).await.unwrap();
-    let on_standby: i64 = two.session().await.value("read", sum, &[]).await.unwrap();
+    let on_primary: i64 = one.session().await.get(sum).await;
+    let on_standby: i64 = two.session().await.get(sum).await;
     assert_eq!((on_primary, on_standby), (2, 1), "each sees the one that the other lacks");
     assert!(!waiting.is_finished());
 });

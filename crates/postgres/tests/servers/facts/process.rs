@@ -1,9 +1,8 @@
-//! P7, P24–P26: processes, signal files and what a start needs.
+//! Tests how PostgreSQL's processes and signal files behave, and what a start needs (P7, P24–P26).
 
 use std::process::Command;
 use std::time::Duration;
 
-use crate::common::{BOUND, Member, each_major, is_alive};
 use ha::{Names, Timeline};
 use postgres::passwords::Account;
 use postgres::server::Observation;
@@ -11,8 +10,10 @@ use postgres::timeline_history::{History, file_name};
 use postgres::{parameters, reload, standby_mode};
 use rustix::process::Signal;
 
+use crate::common::{PgMember, TIMEOUT, each_major, is_alive, send_signal};
+
 each_major!(p07_a_backend_outlives_its_killed_postmaster_and_acknowledges, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     one.set_names(Names::Alone).await;
     one.make_table().await;
     let client = one.client().await;
@@ -27,11 +28,11 @@ each_major!(p07_a_backend_outlives_its_killed_postmaster_and_acknowledges, async
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let postmaster = postgres::server::postmaster_pid(&one.layout).unwrap();
-    crate::common::send(postmaster, Signal::KILL);
-    assert!(one.ends_within(BOUND).await);
+    send_signal(postmaster, Signal::KILL);
+    assert!(one.ends_within(TIMEOUT).await);
     assert!(!is_alive(postmaster) && is_alive(backend), "the backend died with its postmaster");
     assert!(matches!(one.observe().await, Observation::NotListening));
-    let answer = tokio::time::timeout(BOUND, work).await.expect("an answer").unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, work).await.expect("an answer").unwrap();
     assert!(answer.is_ok(), "acknowledged without a postmaster: {answer:?}");
     while is_alive(backend) {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -41,8 +42,7 @@ each_major!(p07_a_backend_outlives_its_killed_postmaster_and_acknowledges, async
 });
 
 each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_old_timeline, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
+    let (_one, mut two) = PgMember::pair(&lab).await;
     let end = two.seal().await;
     two.kill().await;
     // Simulate a crash during promotion: the signal file is gone, but the new timeline has no record yet.
@@ -52,7 +52,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     std::fs::remove_file(two.layout.standby_signal()).unwrap();
     two.start_primary().await;
     let Observation::Primary(seen) = two.observe().await else { panic!("no primary") };
-    assert_eq!(seen.timeline, Timeline(1), "writable on a timeline that is somebody else's by now");
+    assert_eq!(seen.timeline, Timeline(1), "it writes on the old leader's timeline");
     two.kill().await;
     // The agent prevents this: it creates the signal file before every start, unless the member may lead.
     std::fs::remove_file(&file).unwrap();
@@ -62,25 +62,20 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
 });
 
 each_major!(p25_addresses_wait_for_a_restart_and_access_for_a_reload_only, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+    let mut one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
     postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
-    let login = || {
-        let mut config = tokio_postgres::Config::new();
-        config.host("127.0.0.1").port(one.layout.port()).user("postgres").password("secret");
-        async move { config.connect(tokio_postgres::NoTls).await.map(drop) }
-    };
+    let login = async || one.login("postgres", "postgres", Some("secret")).await;
     login().await.unwrap();
     let mut changed = one.settings.clone();
     "127.0.0.2".clone_into(&mut changed.protocol.listen_addresses);
     changed.hba = changed.hba.with_gate(postgres::settings::GateState::Closed);
     changed.write(&one.layout).await.unwrap();
-    reload::reload(&one.layout, &session, BOUND).await.unwrap();
+    reload::reload(&one.layout, &session, TIMEOUT).await.unwrap();
     let pending = parameters::pending_restart(&one.session().await).await.unwrap();
     assert!(pending.contains("listen_addresses"), "{pending:?}");
     // The server still listens on the old address, but already applies the new `pg_hba.conf`.
-    let refused = login().await.expect_err("refused");
-    assert_eq!(refused.code().unwrap().code(), "28000");
+    assert_eq!(login().await, Err("28000".to_owned()));
     one.settings = changed;
     one.kill().await;
     one.start_primary().await;
@@ -91,7 +86,7 @@ each_major!(p25_addresses_wait_for_a_restart_and_access_for_a_reload_only, async
 
 each_major!(p26_initdb_and_libpq_fail_for_a_uid_without_a_passwd_entry, async |lab| {
     let directory = lab.path().join("nobody");
-    let as_nobody = |program: &str, arguments: &[&str]| {
+    let as_unknown_user = |program: &str, arguments: &[&str]| {
         // A user namespace gives the program a uid that is not in /etc/passwd.
         let output = Command::new("unshare")
             .args(["--user", "--map-user=4242", "--map-group=4242", "--"])
@@ -106,13 +101,13 @@ each_major!(p26_initdb_and_libpq_fail_for_a_uid_without_a_passwd_entry, async |l
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let data = directory.to_string_lossy().into_owned();
-    let said = as_nobody("initdb", &["-D", &data]);
-    assert!(said.contains("could not look up effective user ID 4242"), "{said}");
+    let stderr = as_unknown_user("initdb", &["-D", &data]);
+    assert!(stderr.contains("could not look up effective user ID 4242"), "{stderr}");
     assert!(!directory.exists());
-    let clone = |info: &str| as_nobody("pg_basebackup", &["--pgdata", &data, "--dbname", info]);
-    let said = clone("host=/nowhere");
-    assert!(said.contains("local user with ID 4242 does not exist"), "{said}");
-    // Every connection string of ours names its user.
-    let said = clone("host=/nowhere user=x");
-    assert!(said.contains("/nowhere") && !said.contains("4242"), "{said}");
+    let clone = |info: &str| as_unknown_user("pg_basebackup", &["--pgdata", &data, "--dbname", info]);
+    let stderr = clone("host=/nowhere");
+    assert!(stderr.contains("local user with ID 4242 does not exist"), "{stderr}");
+    // The agent's connection strings always name the user, so they need no passwd entry.
+    let stderr = clone("host=/nowhere user=x");
+    assert!(stderr.contains("/nowhere") && !stderr.contains("4242"), "{stderr}");
 });

@@ -1,53 +1,54 @@
-//! P11, P17, P18, P21: what a promotion does.
+//! Tests which timeline a promotion chooses, how long it takes, and what it does to open sessions (P11, P17,
+//! P18, P21).
 
 use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, INSERT, Member, any_of, each_major};
 use ha::{Names, Position, Timeline};
-use postgres::promote::{PromoteError, promote};
+use postgres::promote::PromoteError;
 use postgres::server::Observation;
 use postgres::timeline_history::{History, file_name};
 use rustix::process::Signal;
 
+use crate::common::{INSERT, PgMember, TIMEOUT, TestQueries, each_major, promote, send_signal, wait_until};
+
 /// Promotes the server and returns the timeline that PostgreSQL chose.
-async fn chosen(member: &Member) -> Timeline {
+async fn promote_to_any_timeline(member: &PgMember) -> Timeline {
     let session = member.session().await;
-    match promote(&session, Timeline(999), BOUND).await {
+    match promote(&session, Timeline(999)).await {
         Err(PromoteError::WrongTimeline { found, .. }) => found,
         other => panic!("{other:?}"),
     }
 }
 
 each_major!(p11_two_promotions_from_one_point_choose_the_same_timeline, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    let mut three = PgMember::standby_of(&mut one, 3).await;
     one.kill().await;
     let (left, right) = (two.seal().await, three.seal().await);
     assert_eq!((left.timeline, right.timeline), (Timeline(1), Timeline(1)));
-    assert_eq!((chosen(&two).await, chosen(&three).await), (Timeline(2), Timeline(2)));
+    assert_eq!(promote_to_any_timeline(&two).await, Timeline(2));
+    assert_eq!(promote_to_any_timeline(&three).await, Timeline(2));
 });
 
 each_major!(p11_a_gap_is_chosen_and_an_empty_file_stops_the_server, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    let mut three = PgMember::standby_of(&mut one, 3).await;
     let end = two.seal().await;
-    let plant = |member: &Member, timeline: u32, end: Position| {
+    let plant = |member: &PgMember, timeline: u32, end: Position| {
         let history = History::first().child(Timeline(timeline), end.lsn);
         let path = member.layout.wal().join(file_name(Timeline(timeline)));
         std::fs::write(path, history.render()).unwrap();
     };
     plant(&two, 2, end);
     plant(&two, 4, end);
-    assert_eq!(chosen(&two).await, Timeline(3), "the gap");
+    assert_eq!(promote_to_any_timeline(&two).await, Timeline(3), "the gap");
 
     three.seal().await;
     three.kill().await;
     let empty = three.layout.wal().join(file_name(Timeline(2)));
     std::fs::write(&empty, "").unwrap();
     three.try_start_standby().await;
-    // With an empty history file, the server searches for its checkpoint for ever.
+    // With an empty history file, the server searches for its checkpoint forever.
     assert!(!three.ends_within(Duration::from_secs(1)).await);
     assert!(matches!(three.observe().await, Observation::Starting { .. }), "it runs with an empty history");
     three.kill().await;
@@ -57,15 +58,14 @@ each_major!(p11_a_gap_is_chosen_and_an_empty_file_stops_the_server, async |lab| 
 });
 
 each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    let mut three = Member::standby_of(&mut one, 3).await;
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    let mut three = PgMember::standby_of(&mut one, 3).await;
     one.kill().await;
     let mut times = Vec::new();
     for (member, command) in [(&mut two, "/bin/sleep 0.7; false"), (&mut three, "")] {
         member.override_setting(&format!("restore_command = '{command}'")).await;
         let start = Instant::now();
-        chosen(member).await;
+        promote_to_any_timeline(member).await;
         times.push(start.elapsed());
     }
     println!("promoted in {times:?}");
@@ -75,11 +75,11 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 });
 
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let two = Member::standby_of(&mut one, 2).await;
-    // Block the promotion until all clients wait. Their starts are spread over the polling interval of 100 ms.
+    let (_one, two) = PgMember::pair(&lab).await;
+    // Block the promotion until all clients wait. Their starts are spread over the polling interval of
+    // 100 ms.
     let startup = two.process("startup").await;
-    crate::common::send(startup, Signal::STOP);
+    send_signal(startup, Signal::STOP);
     let session = two.session().await;
     let mut waiters = Vec::new();
     for _ in 0..8 {
@@ -92,18 +92,15 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
         tokio::time::sleep(Duration::from_millis(13)).await;
     }
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'Promote'";
-    let start = Instant::now();
-    while session.value::<i64>("look", waiting, &[]).await.unwrap() < 8 {
-        assert!(start.elapsed() < BOUND, "some do not wait");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    crate::common::send(startup, Signal::CONT);
+    wait_until("all clients wait", async || session.get::<i64>(waiting).await >= 8).await;
+    send_signal(startup, Signal::CONT);
     let mut noticed = Vec::new();
     for waiter in waiters {
-        noticed.push(tokio::time::timeout(BOUND, waiter).await.expect("an answer").unwrap());
+        noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
-    // `pg_promote` polls: if the server woke it, it would return at once. On 19 all pollers wake at the same moments,
-    // because an earlier signal woke them together.
+    // If the server woke `pg_promote`, every client would return at once; a delay shows that it polls.
+    // Measure from the end of recovery, because on PostgreSQL 19 an earlier signal makes all clients poll at
+    // the same moments.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();
@@ -113,16 +110,14 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
 });
 
 each_major!(p21_a_session_open_on_a_hot_standby_survives_its_promotion_and_writes, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    one.set_names(any_of(&[&two])).await;
-    one.client().await.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
+    let (mut one, mut two) = PgMember::synchronous_pair(&lab).await;
+    one.commit("CREATE TABLE public.t (x int)").await;
     two.wait_replayed(one.flushed().await).await;
     two.set_names(Names::Alone).await;
     let client = two.client().await;
     let refused = client.execute(INSERT, &[]).await.expect_err("read only");
     assert_eq!(refused.code().unwrap().code(), "25006");
     one.kill().await;
-    assert_eq!(chosen(&two).await, Timeline(2));
+    assert_eq!(promote_to_any_timeline(&two).await, Timeline(2));
     assert_eq!(client.execute(INSERT, &[]).await.unwrap(), 1, "the same session");
 });

@@ -1,74 +1,75 @@
-//! How streaming depends on reloads, application names and parameter values (P13, P14, P19).
+//! Tests how streaming depends on reloads, application names and parameter values (P13, P14, P19).
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::common::{BOUND, Member, any_of, each_major, flushed_by};
-use postgres::conninfo::Purpose;
-use postgres::program::Program;
-use postgres::reload;
+use postgres::conninfo::ConnectionPurpose;
+use postgres::program::PgProgram;
 use postgres::replication::standbys::{Walsender, walsenders};
-use postgres::server::{Observation, StopMode};
-use postgres::settings::UserParameters;
+use postgres::server::Observation;
 use rustix::process::Signal;
 
+use crate::common::{
+    INSERT, PgLab, PgMember, ShutdownMode, TIMEOUT, TestQueries, WaitingCommit, any_of, each_major,
+    flushed_by, send_signal, user_parameters,
+};
+
 each_major!(p13_an_empty_upstream_does_not_end_the_receiver_while_replay_is_blocked, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    one.set_names(any_of(&[&two])).await;
+    let (one, mut two) = PgMember::synchronous_pair(&lab).await;
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x int)").await.unwrap();
     // Block replay as a recovery conflict would, but without a timeout.
     let startup = two.process("startup").await;
-    crate::common::send(startup, Signal::STOP);
+    send_signal(startup, Signal::STOP);
     two.settings.protocol.upstream = None;
-    two.settings.write_protocol(&two.layout).await.unwrap();
-    let session = two.session().await;
-    reload::reload(&two.layout, &session, BOUND).await.unwrap();
-    let shown: String = two.session().await.value("show", "SHOW primary_conninfo", &[]).await.unwrap();
+    two.reload_protocol().await;
+    let shown: String = two.session().await.get("SHOW primary_conninfo").await;
     assert_eq!(shown, "");
-    let acknowledged = tokio::time::timeout(BOUND, client.batch_execute("INSERT INTO public.t VALUES (1)"));
-    acknowledged.await.expect("acknowledged by a member that streams from nobody, it says").unwrap();
-    crate::common::send(startup, Signal::CONT);
+    let acknowledged = tokio::time::timeout(TIMEOUT, client.batch_execute(INSERT));
+    acknowledged.await.expect("the standby acknowledges although its primary_conninfo is empty").unwrap();
+    send_signal(startup, Signal::CONT);
     two.wait_for("no stream", |o| matches!(o, Observation::Standby(s) if !s.streaming)).await;
 });
 
-each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
+/// Returns a primary, a synchronous standby that has no server, and a commit that waits for that standby.
+async fn commit_waiting_for_absent_standby(lab: &Arc<PgLab>) -> (PgMember, PgMember, WaitingCommit) {
+    let mut one = PgMember::primary(lab, 1).await;
     one.make_table().await;
-    let two = Member::new(&lab, 2);
+    let two = PgMember::new(lab, 2);
     one.admit(two.incarnation).await;
     one.set_names(any_of(&[&two])).await;
     let waiting = one.waiting_commit().await;
+    (one, two, waiting)
+}
+
+each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| {
+    let (one, two, waiting) = commit_waiting_for_absent_standby(&lab).await;
     // Clone under the member's synchronous standby name, which our own clones never use.
-    let info = one.upstream().conninfo(two.incarnation, Purpose::Stream, None);
-    Program::new(lab.binaries.program("pg_basebackup"))
+    let info = one.upstream().conninfo(two.incarnation, ConnectionPurpose::Stream, None);
+    PgProgram::new(lab.binaries.program("pg_basebackup"))
         .option("--dbname", info)
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // Slow the copy down: it reports its flush position only when asked, after half of wal_sender_timeout.
+        // Slow the copy down, because it reports a flush position only when asked, after half of
+        // `wal_sender_timeout`.
         .arg("--max-rate=6M")
         .arg("--no-password")
-        .run(BOUND * 3, |_| {})
+        .run(TIMEOUT * 3, |_| {})
         .await
         .unwrap();
-    let answer = tokio::time::timeout(BOUND, waiting).await.expect("acknowledged by a copy").unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, waiting).await.expect("acknowledged by a copy").unwrap();
     assert_eq!(answer.unwrap(), 1);
 });
 
 each_major!(p14_a_walsender_can_stream_without_a_flush_position, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    one.make_table().await;
-    let two = Member::new(&lab, 2);
-    one.admit(two.incarnation).await;
-    one.set_names(any_of(&[&two])).await;
-    let waiting = one.waiting_commit().await;
+    let (one, two, waiting) = commit_waiting_for_absent_standby(&lab).await;
     let received = lab.path().join("received");
     std::fs::create_dir(&received).unwrap();
     // Without a slot, `pg_receivewal` never reports a flush position.
     let mut silent = tokio::process::Command::new(lab.binaries.program("pg_receivewal"))
         .args(["--no-loop", "--no-password", "--directory", &received.to_string_lossy(), "--dbname"])
-        .arg(one.upstream().conninfo(two.incarnation, Purpose::Stream, None))
+        .arg(one.upstream().conninfo(two.incarnation, ConnectionPurpose::Stream, None))
         .kill_on_drop(true)
         .spawn()
         .unwrap();
@@ -80,7 +81,7 @@ each_major!(p14_a_walsender_can_stream_without_a_flush_position, async |lab| {
         if rows.iter().any(|w| w.is_streaming() && unknown(w)) {
             break rows;
         }
-        assert!(start.elapsed() < BOUND, "{rows:?}");
+        assert!(start.elapsed() < TIMEOUT, "{rows:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
     assert!(flushed_by(&rows, ha::Lsn(0)).is_empty(), "an unknown position counts: {rows:?}");
@@ -89,15 +90,13 @@ each_major!(p14_a_walsender_can_stream_without_a_flush_position, async |lab| {
 });
 
 each_major!(p19_a_standby_that_met_a_higher_value_is_shut_down_by_its_promotion, async |lab| {
-    let mut one = Member::primary(&lab, 1).await;
-    let mut two = Member::standby_of(&mut one, 2).await;
-    one.stop(StopMode::Fast).await;
-    let higher = [("max_connections".to_owned(), "150".to_owned())];
-    one.settings.user = UserParameters::new(higher, []).unwrap();
+    let (mut one, mut two) = PgMember::pair(&lab).await;
+    one.stop(ShutdownMode::Fast).await;
+    one.settings.user = user_parameters(&[("max_connections", "150")], &[]);
     one.start_primary().await;
     two.wait_for("pause", |o| matches!(o, Observation::Standby(s) if s.paused)).await;
     let session = two.session().await;
     session.rows("promote", "SELECT pg_promote(false)", &[]).await.unwrap();
-    assert!(two.ends_within(BOUND).await, "it goes on\n{}", two.log());
+    assert!(two.ends_within(TIMEOUT).await, "it goes on\n{}", two.log());
     assert!(two.log().contains("insufficient parameter settings"), "{}", two.log());
 });
