@@ -1,5 +1,5 @@
-//! Prints the rules of the Role that the operator gives to the members of a cluster with backups called `pg`, for
-//! `cargo xtask rights`.
+//! Prints the rules of the members' Role for a cluster named `pg` that has backups. `cargo xtask rights`
+//! reads the output.
 
 use anyhow::Context as _;
 use operator::{
@@ -25,7 +25,7 @@ fn main() -> anyhow::Result<()> {
         platform: operator::config::Platform::default(),
     };
     let cluster = validate_spec(&cluster, None, &defaults, &EarlierChoices::default())?;
-    let mut role = rbac::role(&cluster, &cluster.pods(3).into_iter().collect());
+    let mut role = rbac::role(&cluster, &(0..3).map(|ordinal| api::names::pod("pg", ordinal)).collect());
     backup::allow_secrets(&mut role, &cluster);
     println!("{}", serde_json::to_string(&role.rules.context("the Role has no rules")?)?);
     Ok(())

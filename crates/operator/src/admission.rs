@@ -1,12 +1,12 @@
-//! Reads why the API server refuses pods. Pod Security, quotas, limit ranges and most webhooks look at pods and not
-//! at their StatefulSet.
+//! Interprets the messages with which the API server refuses a pod. Pod Security, quotas, limit ranges and
+//! most webhooks check pods, so they do not refuse the StatefulSet that creates them.
 
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity,
 };
 
-/// Words of a refusal, and what a user can do about it. The first that fits counts.
+/// Pairs of a substring of a refusal and the advice for the user. The first match wins.
 const ADVICE: [(&str, &str); 9] = [
     (
         "security context constraint",
@@ -22,23 +22,22 @@ const ADVICE: [(&str, &str); 9] = [
     ("ValidatingAdmissionPolicy", "correct the spec, or ask whoever wrote that policy"),
 ];
 
-/// What to do about a refusal.
 pub fn advise(refusal: &str) -> &'static str {
     let fitting = ADVICE.iter().find(|(words, _)| refusal.contains(words));
     fitting.map_or("correct the spec", |(_, advice)| advice)
 }
 
-/// Whether a pod that exceeds a quota fits into it when the pod that it replaces is gone. The API server counts
-/// both, and names the resources that are exceeded:
-/// `exceeded quota: all, requested: limits.memory=1Gi, used: limits.memory=3Gi, limited: limits.memory=3Gi`.
+/// Whether a pod that exceeds a quota would fit once the pod that it replaces is gone. The API server counts
+/// both pods, and its message lists the exceeded resources: `exceeded quota: all, requested:
+/// limits.memory=1Gi, used: limits.memory=3Gi, limited: limits.memory=3Gi`.
 pub fn fits_without(refusal: &str, replaced: &Pod) -> bool {
     let part = |name: &str| {
         let (_, rest) = refusal.split_once(&format!(", {name}: "))?;
         rest.split(", ").next()
     };
     let amount = |part: &str, resource: &str| {
-        let amounts = part.split(',').filter_map(|one| one.split_once('='));
-        amounts.into_iter().find(|(name, _)| *name == resource).and_then(|(_, amount)| parse(amount))
+        let mut amounts = part.split(',').filter_map(|one| one.split_once('='));
+        amounts.find(|(name, _)| *name == resource).and_then(|(_, amount)| parse_quantity(amount))
     };
     let (Some(requested), Some(used), Some(limited)) = (part("requested"), part("used"), part("limited"))
     else {
@@ -51,7 +50,7 @@ pub fn fits_without(refusal: &str, replaced: &Pod) -> bool {
     })
 }
 
-/// What a pod uses of a resource of a quota, such as `pods`, `limits.memory` or `cpu`.
+/// How much a pod uses of a quota resource, such as `pods`, `limits.memory` or `cpu`.
 fn usage(pod: &Pod, resource: &str) -> f64 {
     if ["pods", "count/pods"].contains(&resource) {
         return 1.0;
@@ -64,9 +63,13 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
     let of_container = |container: &Container| {
         let resources = container.resources.as_ref();
         let amounts = resources.and_then(|all| if is_limit { &all.limits } else { &all.requests }.as_ref());
-        amounts.and_then(|all| all.get(name)).and_then(|Quantity(text)| parse(text)).unwrap_or_default()
+        amounts
+            .and_then(|all| all.get(name))
+            .and_then(|Quantity(text)| parse_quantity(text))
+            .unwrap_or_default()
     };
-    // Side-cars among the init containers run beside the others.
+    // An init container with a restart policy is a sidecar, which runs at the same time as the main
+    // containers.
     let (beside, before): (Vec<&Container>, Vec<_>) =
         spec.init_containers.iter().flatten().partition(|one| one.restart_policy.is_some());
     let together = spec.containers.iter().chain(beside).map(of_container).sum::<f64>();
@@ -74,7 +77,7 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
 }
 
 /// Parses a quantity such as `1500m` or `1.5Gi`.
-fn parse(text: &str) -> Option<f64> {
+fn parse_quantity(text: &str) -> Option<f64> {
     const UNITS: [(&str, f64); 15] = [
         ("Ki", 1024.0),
         ("Mi", 1_048_576.0),

@@ -1,20 +1,19 @@
 //! Step 4: writes the desired state, in an order that is safe to interrupt after any write.
 //!
-//! Roles are written before those who need them, Secrets and Services before pods, the record before the
-//! first volume (a volume without a record means a lost record), and the StatefulSet last. `write_objects`
-//! destructures without `..`, so that an object that is never written does not compile.
+//! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
+//! The record (on the Lease) must exist before the first volume, because a volume without a record is treated
+//! as a lost record. `write_objects` destructures without `..`, so forgetting to write an object is a compile
+//! error.
 
 use std::collections::BTreeSet;
 
 use api::{conditions::reasons, names};
-use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{ConfigMap, Service},
-        discovery::v1::EndpointSlice,
-    },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+use k8s_openapi::api::{
+    apps::v1::StatefulSet,
+    core::v1::{ConfigMap, Secret, Service},
+    discovery::v1::EndpointSlice,
 };
+use kube::ResourceExt as _;
 use kubernetes::{
     CallError, Calls, FieldManager,
     delete::{Deleted, Deletion},
@@ -25,20 +24,20 @@ use kubernetes::{
 use crate::{
     admission::advise,
     build::{
-        DesiredCluster, DesiredMembers,
+        DesiredCluster, DesiredMembers, backup,
         certificates::{Certificates, rotation::RotationProgress},
         config_map,
-        objects::Objects,
-        plan::Plan,
+        objects::DesiredObjects,
+        plan::ClusterPlan,
         routes,
     },
     dereference::{ObservedCluster, objects::ObservedObjects},
+    ownership::{cluster_selector, is_owned_by},
     validate::cluster::ValidatedCluster,
 };
 
 mod applier;
-mod backup_key;
-mod claim_deletion;
+pub mod claim_deletion;
 pub mod dry_run;
 mod error;
 mod network_policy;
@@ -51,14 +50,13 @@ mod storage;
 pub use applier::Applier;
 pub use error::ApplyError;
 
-/// The result of this step.
 #[derive(Debug, Default)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// Changes that are reported in Events.
     pub changes: Changes,
-    /// How far a rotation of the certificate authority is.
+    /// The progress of a rotation of the certificate authority.
     pub rotation: RotationProgress,
-    /// Whether the API server refuses the new pod template, so that the last good one stays in force.
+    /// Whether the API server refuses the new pod template. The last good template stays in effect then.
     pub is_template_refused: bool,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
@@ -68,24 +66,23 @@ pub struct Applied {
 
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Whether the record was created.
     pub record_created: bool,
     /// The pod that was deleted, and why.
     pub deleted_pod: Option<(String, String)>,
-    /// `pgwrite` and `pgread`, if they had a selector that was removed.
+    /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
-    /// The first error of the volume repository, or of a claim that could not grow. All other objects are written
-    /// nevertheless, because neither must keep the operator from managing the members.
+    /// The first error from applying the volume repository or growing a claim. Such an error does not end
+    /// this step, because it must not keep the operator from managing the members.
     storage_error: Option<ApplyError>,
 }
 
-/// Writes the desired state; `None` changes nothing but stale EndpointSlices.
+/// Writes the desired state. If `desired` is `None`, this only empties stale EndpointSlices.
 pub async fn apply(
     applier: &Applier,
     observed: &ObservedCluster,
     desired: Option<&DesiredCluster>,
-) -> Applied {
-    let mut results = Applied::default();
+) -> ApplyOutcome {
+    let mut results = ApplyOutcome::default();
     if let Err(error) = apply_desired(applier, observed, desired, &mut results).await {
         results.refusal = error.refusal().or(results.refusal);
         results.error = Some(error);
@@ -97,11 +94,11 @@ async fn apply_desired(
     applier: &Applier,
     observed: &ObservedCluster,
     desired: Option<&DesiredCluster>,
-    results: &mut Applied,
+    results: &mut ApplyOutcome,
 ) -> Result<(), ApplyError> {
     let calls = applier.calls();
-    // This comes first, also for a paused cluster and a refused spec: clients must not connect to an address
-    // that another pod has now (K3).
+    // Do this first, even if the cluster is paused or its spec is refused: clients must not connect to an
+    // address that now belongs to another pod (K3).
     empty_stale_slices(calls, observed).await.map_err(|source| ApplyError::StaleSlice { source })?;
     let Some(desired) = desired else { return Ok(()) };
     if desired.cluster.spec.paused {
@@ -127,13 +124,10 @@ async fn apply_desired(
     results.changes.storage_error.take().map_or(Ok(()), Err)
 }
 
-/// Tells members that the operator is paused. Otherwise a member that was asked to give up the leadership
-/// before would still do so.
+/// Marks the members' settings as paused. Otherwise a leader that was asked to switch over before the pause
+/// would still do so.
 async fn announce_pause(applier: &Applier, cluster: &ValidatedCluster) -> Result<(), ApplyError> {
-    let name = names::settings(&cluster.name);
-    let current = applier.calls().get::<ConfigMap>(&cluster.namespace, &name).await;
-    let kind = "ConfigMap".to_owned();
-    let Some(current) = current.map_err(|source| ApplyError::Object { kind, name, source })? else {
+    let Some(current) = applier.get::<ConfigMap>(cluster, &names::settings(&cluster.name)).await? else {
         return Ok(());
     };
     if let Some(settings) = config_map::paused(cluster, &current).map_err(ApplyError::Settings)? {
@@ -146,10 +140,10 @@ async fn write_objects(
     applier: &Applier,
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,
-    objects: &Objects,
+    objects: &DesiredObjects,
     members: &DesiredMembers,
 ) -> Result<Changes, ApplyError> {
-    let Objects {
+    let DesiredObjects {
         service_account,
         role,
         role_binding,
@@ -181,7 +175,12 @@ async fn write_objects(
         applier.apply(cluster, secret).await?;
     }
 
-    backup_key::ensure(applier, cluster).await?;
+    // Never overwrite the encryption key, because another key would make the existing backups unreadable.
+    if let Some(key) = backup::key_secret(cluster)
+        && applier.get::<Secret>(cluster, &key.name_any()).await?.is_none()
+    {
+        applier.apply(cluster, &key).await?;
+    }
 
     applier.apply(cluster, headless).await?;
     let mut families = Vec::new();
@@ -205,7 +204,7 @@ async fn write_objects(
         .collect();
     delete_renamed_services(calls, cluster, &services)
         .await
-        .map_err(|source| ApplyError::RenamedService { source })?;
+        .map_err(ApplyError::failed_to("delete a Service that was renamed"))?;
 
     if *create_record {
         changes.record_created = create_new_record(calls, cluster).await?;
@@ -242,8 +241,8 @@ async fn write_objects(
     Ok(changes)
 }
 
-/// Applies `pgwrite` or `pgread` and creates its EndpointSlices. Returns the IP families of the Service, and
-/// whether it had a selector.
+/// Applies the Service `pgwrite` or `pgread` and creates its EndpointSlices. Returns the Service's IP
+/// families, and whether a selector was removed from it.
 async fn apply_route(
     applier: &Applier,
     cluster: &ValidatedCluster,
@@ -253,45 +252,54 @@ async fn apply_route(
     let calls = applier.calls();
     let service = applier.apply(cluster, service).await?;
     let had_selector = service_selector::remove_selector(calls, &cluster.namespace, &service).await;
-    let had_selector = had_selector.map_err(|source| ApplyError::Selector { source })?;
+    let had_selector =
+        had_selector.map_err(ApplyError::failed_to("remove the selector of pgwrite or pgread"))?;
     let families = service.spec.unwrap_or_default().ip_families.unwrap_or_default();
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for family in &families {
         let family = if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 };
-        slices.create_missing(route, family).await.map_err(|source| ApplyError::Slice { source })?;
+        slices
+            .create_missing(route, family)
+            .await
+            .map_err(ApplyError::failed_to("create an EndpointSlice"))?;
     }
     Ok((families, had_selector))
 }
 
-/// Deletes the pod that the plan names, and before it the claim of a member that is cloned anew. Returns the
-/// pod and the reason.
+/// Deletes the pod that the plan names. If the member is to be cloned again, its claim is deleted first.
+/// Returns the name of the deleted pod and the reason.
 async fn delete_pod(
     calls: &Calls,
     cluster: &ValidatedCluster,
     objects: &ObservedObjects,
-    plan: &Plan,
+    plan: &ClusterPlan,
 ) -> Result<Option<(String, String)>, ApplyError> {
     let Some(deletion) = &plan.delete else { return Ok(None) };
     if let Some(claim) = &plan.delete_claim {
         let is_deleted = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion).await;
-        if !is_deleted.map_err(|source| ApplyError::Claim { source })? {
+        if !is_deleted
+            .map_err(ApplyError::failed_to("delete the volume claim of a member that is cloned anew"))?
+        {
             return Ok(None);
         }
     }
     let pod = objects.pod(&deletion.pod).filter(|pod| pod.metadata.uid.as_ref() == Some(&deletion.uid));
     let Some(pod) = pod else { return Ok(None) };
     let deleted = calls.delete(pod, Deletion::UNCHANGED).await;
-    let is_deleted = deleted.map_err(|source| ApplyError::DeletePod { source })? == Deleted::Accepted;
+    let is_deleted = deleted.map_err(ApplyError::failed_to("delete a pod"))? == Deleted::Accepted;
     Ok(is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone())))
 }
 
-/// Empties the EndpointSlices whose pod is gone or has another address, if they are still as they were read (K3).
+/// Empties the EndpointSlices whose pod is gone or has another address, unless they have changed since they
+/// were read (K3).
 async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result<(), CallError> {
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for route in routes::routes_of_resource(&observed.cluster).iter().flatten() {
         for family in [IpFamily::V4, IpFamily::V6] {
             let name = route.slice_name(family);
-            let Some(seen) = observed.objects.slice(&name).filter(|seen| !seen.is_empty()) else { continue };
+            let Some(seen) = observed.objects.slices.get(&name).filter(|seen| !seen.is_empty()) else {
+                continue;
+            };
             if stale_slices::is_stale(seen, &observed.objects.pods) {
                 slices.empty(route, family, seen).await?;
             }
@@ -300,23 +308,21 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
     Ok(())
 }
 
-/// Deletes the Services that the spec has renamed, with their EndpointSlices, because no agent updates them
-/// any more. Deletes the server of a volume repository that the spec has dropped; its claim stays.
+/// Deletes Services whose name is no longer in the spec, and their EndpointSlices, because no agent updates
+/// them any more. If the spec no longer has a volume repository, this also deletes its server, but not its
+/// claim.
 async fn delete_renamed_services(
     calls: &Calls,
     cluster: &ValidatedCluster,
     wanted: &BTreeSet<String>,
 ) -> Result<(), CallError> {
-    let selector = format!("{}={}", names::labels::CLUSTER, cluster.name);
-    let ours = |metadata: &ObjectMeta| {
-        metadata.owner_references.iter().flatten().any(|owner| owner.uid == cluster.uid)
-    };
+    let (selector, owner) = (cluster_selector(&cluster.name), Some(cluster.uid.as_str()));
     for service in calls.list::<Service>(&cluster.namespace, &selector).await? {
         let name = service.metadata.name.clone().unwrap_or_default();
-        if !wanted.contains(&name) && ours(&service.metadata) {
+        if !wanted.contains(&name) && is_owned_by(&service, owner) {
             if name == names::repository(&cluster.name)
                 && let Some(server) = calls.get::<StatefulSet>(&cluster.namespace, &name).await?
-                && ours(&server.metadata)
+                && is_owned_by(&server, owner)
             {
                 calls.delete(&server, Deletion::SAME).await?;
             }
@@ -324,18 +330,17 @@ async fn delete_renamed_services(
         }
     }
     for slice in calls.list::<EndpointSlice>(&cluster.namespace, &selector).await? {
-        let labels = slice.metadata.labels.as_ref();
-        let service = labels.and_then(|labels| labels.get(names::labels::SLICE_SERVICE));
-        let managed = labels.and_then(|labels| labels.get(names::labels::SLICE_MANAGED_BY));
+        let service = slice.labels().get(names::labels::SLICE_SERVICE);
+        let managed = slice.labels().get(names::labels::SLICE_MANAGED_BY);
         let written_by_us = managed.is_some_and(|by| by == api::MANAGED_BY);
-        if written_by_us && service.is_some_and(|name| !wanted.contains(name)) && ours(&slice.metadata) {
+        if written_by_us && service.is_some_and(|name| !wanted.contains(name)) && is_owned_by(&slice, owner) {
             calls.delete(&slice, Deletion::SAME).await?;
         }
     }
     Ok(())
 }
 
-/// Creates the record of a new cluster. False when an earlier attempt has created it.
+/// Creates the record of a new cluster. Returns false if an earlier attempt has already created it.
 async fn create_new_record(calls: &Calls, cluster: &ValidatedCluster) -> Result<bool, ApplyError> {
     let store = RecordStore::new(calls.clone(), &cluster.namespace, names::lease(&cluster.name));
     let labels = names::labels::of_cluster(&cluster.name);
@@ -347,6 +352,6 @@ async fn create_new_record(calls: &Calls, cluster: &ValidatedCluster) -> Result<
             Ok(false)
         }
         Ok(Created::Existed(_)) => Err(ApplyError::RecordAppeared),
-        Err(source) => Err(ApplyError::Record { source }),
+        Err(source) => Err(ApplyError::Request { action: "create the record (Lease)", source }),
     }
 }

@@ -1,5 +1,4 @@
-//! Pauses after failed reconciliations. They double with each failure of a cluster, up to a limit, and vary
-//! randomly.
+//! Exponential backoff with jitter after failed reconciliations, tracked for each cluster.
 
 use std::{
     collections::HashMap,
@@ -9,8 +8,8 @@ use std::{
 
 use rand::RngExt as _;
 
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(60);
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct Backoff {
@@ -23,12 +22,11 @@ impl Backoff {
     pub fn next_pause(&self, uid: &str) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let count = failures.entry(uid.to_owned()).or_default();
-        let pause = FIRST.saturating_mul(1 << (*count).min(6)).min(LONGEST);
+        let pause = FIRST_PAUSE.saturating_mul(1 << (*count).min(6)).min(MAX_PAUSE);
         *count = count.saturating_add(1);
         pause.mul_f64(rand::rng().random_range(0.8..1.0))
     }
 
-    /// Forgets the failures, after a success.
     pub fn reset(&self, uid: &str) {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
@@ -42,8 +40,8 @@ mod tests {
     fn pauses_grow_to_a_cap_and_start_anew() {
         let backoff = Backoff::default();
         let pauses: Vec<Duration> = (0..20).map(|_| backoff.next_pause("u")).collect();
-        assert!(pauses[0] <= FIRST && pauses[19] <= LONGEST && pauses[19] > Duration::from_secs(40));
+        assert!(pauses[0] <= FIRST_PAUSE && pauses[19] <= MAX_PAUSE && pauses[19] > Duration::from_secs(40));
         backoff.reset("u");
-        assert!(backoff.next_pause("u") <= FIRST);
+        assert!(backoff.next_pause("u") <= FIRST_PAUSE);
     }
 }

@@ -1,8 +1,9 @@
-//! Step 3: decides the members' next step and makes all objects as they should be, without any client.
+//! Step 3: decides the members' next step and builds all desired objects. Makes no API calls.
 //!
-//! There is one file for each kind of object. Builders never see an object from the API server, and leave
-//! fields `None` that the operator does not manage, because server-side apply takes over every field that is
-//! sent. `tests/reconciliation/build.rs` has the objects of the minimal manifest as snapshots.
+//! There is one file for each kind of object. Builders create objects from scratch instead of editing what
+//! the API server returned. Fields that the operator does not manage stay `None`, because server-side apply
+//! takes ownership of every field that is sent. `tests/reconciliation/build.rs` has snapshots of the objects
+//! for the minimal manifest.
 
 use api::{MemberSettings, names::labels};
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::ConfigMap};
@@ -31,45 +32,44 @@ pub mod stateful_set;
 
 use certificates::CertificateError;
 use network_policy::OperatorPods;
-use objects::Objects;
+use objects::DesiredObjects;
 use plan::{
-    Plan,
-    template::{self, TemplateInForce},
+    ClusterPlan,
+    template::{self, ActiveTemplate},
 };
 
-/// The result of this step.
 #[derive(Debug)]
 pub struct DesiredCluster {
     pub cluster: ValidatedCluster,
     members: DesiredMembers,
     /// The members with the last good pod template, in case the API server refuses the new one (K22).
     members_with_last_good_template: Option<DesiredMembers>,
-    /// All other objects.
-    pub objects: Result<Objects, CertificateError>,
+    /// All objects that do not depend on the pod template.
+    pub objects: Result<DesiredObjects, CertificateError>,
 }
 
 /// The members' next step, and the objects that depend on it.
 #[derive(Clone, Debug)]
 pub struct DesiredMembers {
-    pub plan: Plan,
-    /// Why the pod template of the spec was taken back.
+    pub plan: ClusterPlan,
+    /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
     pub stateful_set: StatefulSet,
     /// The ConfigMap with the remembered pod templates and the operator's choices.
     pub templates: ConfigMap,
-    /// The settings that members follow.
     pub settings: MemberSettings,
 }
 
 impl DesiredCluster {
-    /// The members as they should be. A refused pod template is replaced by the last good one, if there is one.
+    /// If the new pod template is refused, this returns the variant with the last good template, if there is
+    /// one.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)
     }
 }
 
-/// Makes the desired state of a cluster. `None` when its spec is refused: then everything stays as it is.
+/// Builds the desired state of a cluster. Returns `None` if its spec is refused, so that nothing is changed.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,
@@ -78,14 +78,14 @@ pub fn build(
     let cluster = validation.cluster.as_ref().ok()?;
     let memory = observed.objects.template_memory();
     let last_good = template::keep_last_good(&memory);
-    let in_force = match &last_good {
+    let active = match &last_good {
         Some(last_good) if cluster.pod_template_refusal.is_some() => last_good.clone(),
         _ => template::decide_template(&observed.facts, pod::template(cluster), &memory),
     };
-    let halted = in_force.halted.clone();
-    let members = build_members(observed, cluster, in_force);
+    let halted = active.halted.clone();
+    let members = build_members(observed, cluster, active);
     let members_with_last_good_template =
-        last_good.map(|last_good| build_members(observed, cluster, TemplateInForce { halted, ..last_good }));
+        last_good.map(|last_good| build_members(observed, cluster, ActiveTemplate { halted, ..last_good }));
     let objects = objects::build_objects(observed, cluster, &members.plan, operator_pods);
     Some(DesiredCluster { cluster: cluster.clone(), members, members_with_last_good_template, objects })
 }
@@ -93,9 +93,9 @@ pub fn build(
 fn build_members(
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,
-    in_force: TemplateInForce,
+    active: ActiveTemplate,
 ) -> DesiredMembers {
-    let TemplateInForce { template, hash, memory, halted } = in_force;
+    let ActiveTemplate { template, hash, memory, halted } = active;
     let given_up = memory.given_up.as_ref().map(|given_up| given_up.hash.as_str());
     let plan = plan::make_plan(&observed.facts, &hash, given_up);
     let mut stateful_set = stateful_set::build(cluster, plan.replicas, template);
@@ -105,7 +105,7 @@ fn build_members(
         halted,
         stateful_set,
         templates: config_map::templates(cluster, memory.to_data()),
-        // The IP families are known when the Services exist; `apply` adds them.
+        // The IP families are known only after the Services exist, so `apply` adds them.
         settings: config_map::member_settings(cluster, &plan.instructions, &[]),
         plan,
     }

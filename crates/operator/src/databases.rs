@@ -1,8 +1,8 @@
-//! Passes PostgresRoles and PostgresDatabases on to the leader of their cluster, whose agent creates them.
+//! Forwards PostgresRoles and PostgresDatabases to the leader of their cluster, whose agent creates them.
 //!
-//! One reconciliation handles all resources of one cluster, because the leader gets them as one list. They
-//! have a controller of their own, so that they cannot delay the reconciliation of clusters. It makes no
-//! request for a cluster without such resources. The operator itself runs no SQL.
+//! One reconciliation handles all of these resources for one cluster, because the leader gets them as one
+//! list. They have their own controller, so that they cannot delay the reconciliation of clusters. It sends
+//! no requests for a cluster without such resources. The operator itself runs no SQL.
 
 mod conditions;
 mod context;

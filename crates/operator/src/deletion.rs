@@ -1,4 +1,4 @@
-//! Deletes a cluster in an order that a finalizer guarantees (K15).
+//! Deletes a cluster's objects in a safe order, while a finalizer keeps the PostgresCluster (K15).
 //!
 //! Pods stop first, while the Role, Secrets and the record that they need still exist. With `deletionPolicy:
 //! Delete`, the volume claims are deleted next, then the record and the Secrets with passwords. With `Retain`
@@ -17,7 +17,10 @@ use k8s_openapi::api::{
 use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, delete::Deletion};
 
-/// Takes the next step of a deletion. True when the cluster is deleted and the finalizer removed.
+use crate::ownership::{cluster_selector, has_cluster_label, is_owned_by};
+
+/// Takes the next step of a deletion. Returns true once the deletion is complete and the finalizer is
+/// removed.
 pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
     if !cluster.finalizers().iter().any(|there| there == FINALIZER) {
         return Ok(true);
@@ -25,7 +28,7 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let set = calls.get::<StatefulSet>(&namespace, &names::stateful_set(&name)).await?;
     // A StatefulSet of the same name that does not belong to the cluster is left alone.
-    if let Some(set) = set.filter(|set| owned_by(set.owner_references(), cluster)) {
+    if let Some(set) = set.filter(|set| is_owned_by(set, cluster.metadata.uid.as_deref())) {
         if set.metadata.deletion_timestamp.is_none() {
             calls.delete(&set, Deletion::SAME).await?;
         }
@@ -45,33 +48,21 @@ pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Resu
 
 /// Deletes the objects that would stay with `Retain`.
 async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> Result<(), CallError> {
-    let of_cluster = format!("{}={name}", labels::CLUSTER);
-    for claim in calls.list::<PersistentVolumeClaim>(namespace, &of_cluster).await? {
+    for claim in calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await? {
         calls.delete(&claim, Deletion::SAME).await?;
     }
-    // The record goes after the volumes: volumes without a record would look like a lost one.
+    // Delete the record after the volumes, because volumes without a record would look like a lost record.
     if let Some(lease) = calls.get::<Lease>(namespace, &names::lease(name)).await?
-        && has_cluster_label(lease.labels(), name)
+        && has_cluster_label(&lease, name)
     {
         calls.delete(&lease, Deletion::SAME).await?;
     }
     for secret in [names::ca_secret(name), names::superuser_secret(name), names::app_secret(name)] {
         if let Some(secret) = calls.get::<Secret>(namespace, &secret).await?
-            && has_cluster_label(secret.labels(), name)
+            && has_cluster_label(&secret, name)
         {
             calls.delete(&secret, Deletion::SAME).await?;
         }
     }
     Ok(())
-}
-
-fn has_cluster_label(there: &std::collections::BTreeMap<String, String>, cluster: &str) -> bool {
-    there.get(labels::CLUSTER).is_some_and(|name| name == cluster)
-}
-
-fn owned_by(
-    owners: &[k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference],
-    cluster: &PostgresCluster,
-) -> bool {
-    owners.iter().any(|owner| Some(&owner.uid) == cluster.metadata.uid.as_ref())
 }

@@ -1,7 +1,7 @@
 //! Step 1: reads everything that a decision needs, fresh from the API server, and changes nothing.
 //!
-//! Slices are read *before* pods: a pod that a slice names existed before the slice was written, so a pod
-//! that is missing from the later list is really gone (K3).
+//! EndpointSlices are read *before* pods. Any pod in a slice existed before the slice was written, so if the
+//! later pod list lacks it, the pod is really gone (K3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,10 +35,10 @@ use facts::{ClusterFacts, is_unscheduled};
 use objects::{CertificateSecrets, ObservedObjects};
 use obstacle::{NOT_STARTED, is_starting};
 
-/// The result of this step.
+use crate::ownership::cluster_selector;
+
 #[derive(Clone, Debug)]
 pub struct ObservedCluster {
-    /// The PostgresCluster.
     pub cluster: PostgresCluster,
     pub objects: ObservedObjects,
     pub facts: ClusterFacts,
@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. Without `allow_host_access`, it trusts no remembered pod template that
-/// reaches the node.
+/// Reads the objects of a cluster. Unless `allow_host_access` is set, this discards a remembered pod template
+/// that has more access to the node than the running members.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -70,7 +70,7 @@ pub async fn dereference(
 /// Whether the cluster has a StatefulSet or volumes, and thus may have data.
 pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    let (stateful_set, of_cluster) = (names::stateful_set(&name), format!("{}={name}", labels::CLUSTER));
+    let (stateful_set, of_cluster) = (names::stateful_set(&name), cluster_selector(&name));
     let (stateful_set, claims) = tokio::try_join!(
         calls.get::<StatefulSet>(&namespace, &stateful_set),
         calls.list::<PersistentVolumeClaim>(&namespace, &of_cluster),
@@ -78,13 +78,12 @@ pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<boo
     Ok(stateful_set.is_some() || !claims.is_empty())
 }
 
-/// Reads the objects of a cluster. It fails when any request fails, since no decision may rest on half of the
-/// objects.
+/// Fails if a required request fails, because no decision may be based on an incomplete set of objects.
 pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<ObservedObjects, CallError> {
     let spec = &cluster.spec;
     let (namespace, cluster) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let (namespace, cluster) = (namespace.as_str(), cluster.as_str());
-    let of_cluster = format!("{}={cluster}", labels::CLUSTER);
+    let of_cluster = cluster_selector(cluster);
     let slices: Vec<EndpointSlice> = calls.list(namespace, &of_cluster).await?;
     let record = RecordStore::new(calls.clone(), namespace, names::lease(cluster)).read().await;
     let members = labels::pool_selector_text(cluster, DEFAULT_POOL);
@@ -138,8 +137,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         app,
         templates,
         settings,
-        slice_names: slices.iter().map(|slice| slice.metadata.name.clone().unwrap_or_default()).collect(),
-        slices: slices.into_iter().map(SliceState::of).collect(),
+        slices: slices.into_iter().map(|slice| (slice.name_any(), SliceState::of(slice))).collect(),
     })
 }
 
@@ -161,8 +159,8 @@ async fn read_named_secrets(
     Ok(found)
 }
 
-/// Finds the only host that can use a volume. It reads this for unscheduled pods alone, so that a cluster at
-/// rest costs no request.
+/// For each unscheduled pod, finds the host that its volume is tied to. Scheduled pods are skipped, so a
+/// healthy cluster causes no requests here.
 async fn read_hosts(
     calls: &Calls,
     pods: &[Pod],
@@ -194,12 +192,12 @@ async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup>
     seen
 }
 
-/// How old a warning may be that a pod could not be created. Kubernetes tries again each minute, but repeats a
-/// warning only every five minutes after the first ones.
-const FAILED_CREATE_COUNTS_FOR: SignedDuration = SignedDuration::from_mins(10);
+/// Older `FailedCreate` warnings are ignored. Kubernetes retries every minute, but after the first few
+/// warnings it repeats them only every five minutes.
+const MAX_FAILED_CREATE_AGE: SignedDuration = SignedDuration::from_mins(10);
 
-/// Reads why Kubernetes does not create or start pods. A cluster at rest has all of them, so this costs no request
-/// then.
+/// Reads the warning Events that say why pods are not created or do not start. A cluster whose pods all run
+/// causes no requests here.
 async fn read_warnings(
     calls: &Calls,
     namespace: &str,
@@ -217,7 +215,7 @@ async fn read_warnings(
         let now = Timestamp::now();
         let uid = stateful_set.uid();
         let mut refused = read_warnings_about(calls, namespace, uid, &["FailedCreate"]).await;
-        refused.retain(|(at, _)| now.duration_since(*at) < FAILED_CREATE_COUNTS_FOR);
+        refused.retain(|(at, _)| now.duration_since(*at) < MAX_FAILED_CREATE_AGE);
         for pod in missing {
             let why = refused.iter().find_map(|(_, text)| creation_failure(text, &pod));
             warnings.extend(why.map(|why| (pod, why)));
@@ -233,9 +231,9 @@ async fn read_warnings_about(
     reasons: &[&str],
 ) -> Vec<(Timestamp, String)> {
     let warnings = calls.warnings_about(namespace, &uid.unwrap_or_default(), reasons).await;
-    // An older chart, or a Role that a user wrote, lacks this right.
+    // An older chart or a custom Role may lack the right to read Events.
     warnings.unwrap_or_else(|error| {
-        tracing::debug!(namespace, error = error.message(), "no warnings are known");
+        tracing::debug!(namespace, error = error.message(), "cannot read warning Events");
         Vec::new()
     })
 }
@@ -248,8 +246,8 @@ fn missing_pods(stateful_set: &StatefulSet, pods: &[Pod]) -> Vec<String> {
     wanted.filter(|name| !pods.iter().any(|pod| pod.name_any() == *name)).collect()
 }
 
-/// The error in a warning of the StatefulSet controller, if it is about this pod or its claim. That a former pod still
-/// stops is none.
+/// Extracts the error from a warning of the StatefulSet controller, if the warning is about this pod or its
+/// claim. "already exists" is ignored, because it only means that the previous pod is still stopping.
 fn creation_failure(warning: &str, pod: &str) -> Option<String> {
     let (what, error) = warning.split_once(" failed error: ")?;
     let is_about = what.contains(&format!("Pod {pod} in StatefulSet")) && !error.contains("already exists");

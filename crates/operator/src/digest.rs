@@ -1,4 +1,4 @@
-//! Short digests for annotations. They serve comparisons, not security.
+//! Short digests for detecting changes. They are not meant to be secure.
 
 use std::fmt::Write as _;
 

@@ -1,20 +1,20 @@
-//! Finds the fields with which a pod could reach its node.
+//! Finds the fields of a pod template that give the pod access to its node.
 //!
-//! They are the fields that the pod security standard `baseline` forbids. The operator creates pods with its
-//! own rights, so without this check everybody who may create a PostgresCluster would get root on a node.
-//! Proved by `tests/reconciliation/pod_template.rs`.
+//! These are the fields that the pod security standard `baseline` forbids. The operator creates pods with its
+//! own rights, so without this check any user who may create a PostgresCluster could become root on a node.
+//! The tests are in `tests/reconciliation/pod_template.rs`.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;
 
-/// Which values of a field keep a pod away from its node.
+/// The values of a field that give no access to the node.
 #[derive(Clone, Copy)]
 enum Harmless {
-    /// None: the field must not be there.
+    /// The field must be absent.
     Never,
     /// Only `false`, 0 and the empty string, which mean the same as a missing field.
     Unset,
-    /// These texts.
+    /// Only these strings.
     Texts(&'static [&'static str]),
 }
 
@@ -78,7 +78,7 @@ const CONTAINER: [(&str, Harmless); 14] = [
     ("lifecycle.preStop.tcpSocket.host", Harmless::Unset),
 ];
 
-/// Fields of a pod's spec and of a container alike.
+/// Fields that both a pod's spec and a container have.
 const BOTH: [(&str, Harmless); 6] = [
     ("securityContext.windowsOptions.hostProcess", Harmless::Unset),
     ("securityContext.seccompProfile.type", PROFILES),
@@ -111,7 +111,7 @@ impl Harmless {
     }
 }
 
-/// Every field with which a pod of this template could reach its node, with its value.
+/// Lists every field of the template that gives access to the node, as `path: value`.
 pub fn host_access(template: &PodTemplateSpec) -> Vec<String> {
     let template = serde_json::to_value(template).unwrap_or_default();
     let mut found = Vec::new();

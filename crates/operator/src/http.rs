@@ -1,6 +1,6 @@
-//! `/healthz`, `/readyz` and `/metrics`.
+//! Serves `/healthz`, `/readyz` and `/metrics`.
 //!
-//! A replica is ready also while another one leads, because a rolling update of the Deployment waits until
+//! A replica is ready even while another one leads, because a rolling update of the Deployment waits until
 //! new replicas are ready.
 
 use std::{
@@ -21,13 +21,13 @@ pub struct HttpState {
     pub metrics: Arc<telemetry::metrics::Metrics>,
 }
 
-/// Limit of idle connections, and of connections with a request.
-const CONNECTIONS: usize = 64;
+/// The limit applies separately to idle connections and to connections with a request in progress.
+const CONNECTION_LIMIT: usize = 64;
 
 /// Serves until the process ends.
 ///
 /// # Errors
-/// The port is taken.
+/// The address cannot be bound.
 pub async fn serve(address: SocketAddr, state: HttpState) -> std::io::Result<Infallible> {
     let router = Router::new()
         .route("/healthz", get(async || "ok\n"))
@@ -35,7 +35,7 @@ pub async fn serve(address: SocketAddr, state: HttpState) -> std::io::Result<Inf
         .route("/metrics", get(metrics))
         .with_state(state);
     let listener = listener::bind(address)?;
-    Ok(listener::http::serve(listener, router, CONNECTIONS).await)
+    Ok(listener::http::serve(listener, router, CONNECTION_LIMIT).await)
 }
 
 async fn ready(State(state): State<HttpState>) -> impl IntoResponse {

@@ -2,8 +2,8 @@
 //!
 //! [`reconcile`] shows how a PostgresCluster becomes Kubernetes objects, in five steps with a module each:
 //! [`dereference`], [`validate`], [`build`], [`apply`] and [`status`]. A step uses only the modules of the
-//! steps before it. [`databases`] handles roles and databases, and [`backups`] backups. The operator never decides
-//! a failover and is not needed for one.
+//! steps before it. [`databases`] handles roles and databases, and [`backups`] backups. The operator never
+//! decides a failover and is not needed for one.
 
 pub mod admission;
 pub mod apply;
@@ -20,6 +20,7 @@ pub mod http;
 pub mod lost_record;
 pub mod metrics;
 pub mod namespace_deletion;
+mod ownership;
 pub mod process;
 pub mod program;
 pub mod reconcile;
@@ -27,3 +28,4 @@ mod settings_entry;
 pub mod status;
 pub mod validate;
 pub mod watches;
+mod writes;

@@ -1,10 +1,11 @@
-//! Puts back a record that was deleted while the cluster has data (§2).
+//! Restores a record (leader, epoch and electorates) whose Lease was deleted while the cluster has data (§2).
 //!
-//! Each member keeps a copy of the record. The operator asks all members for theirs and restores the newest,
-//! by the rule in [`ha::lost_record`]. It restores nothing when the record may still exist or a member does
-//! not answer. Before it asks, it creates an empty Lease in the record's place, and then replaces only that
-//! version of the Lease, so that it never overwrites a record that appeared meanwhile. `tests/reconciliation/lost_record.rs`
-//! has the cases; `tests/operator` and the fault `record-deleted` of the rig test it with an API server.
+//! Each member keeps a copy of the record. The operator asks all members for their copies and restores the
+//! newest, by the rule in [`ha::lost_record`]. It restores nothing if the record may still exist or a member
+//! does not answer. Before it asks, it creates an empty placeholder Lease and later replaces only that
+//! version, so it never overwrites a record that appeared meanwhile. The tests are in
+//! `tests/reconciliation/lost_record.rs`. `tests/operator` and the end-to-end fault `record-deleted` cover it
+//! with an API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,24 +15,22 @@ use api::{PostgresCluster, names};
 use futures::future::join_all;
 use ha::{Epoch, Kept, MemberName, NotRebuilt, Record};
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kubernetes::pods::PodFacts;
 use kubernetes::record::{Created, RecordRead, RecordStore};
 use kubernetes::{CallError, Calls};
 use wire::{AskError, MemberClient, Question};
 
-use crate::{build::secrets::text, dereference::objects::ObservedObjects};
+use crate::{build::secrets::text, dereference::objects::ObservedObjects, ownership::is_owned_by};
 
 /// Pause before all members are asked again.
 pub const RETRY: Duration = Duration::from_secs(2);
 
-/// The members to ask.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
     /// Members with a volume. All must answer.
     pub members: BTreeSet<MemberName>,
-    /// Former members whose volumes still exist. They may be silent where [`ha::lost_record`] allows it.
+    /// Former members whose volumes still exist. They need not answer if [`ha::lost_record`] allows it.
     pub former: BTreeSet<MemberName>,
     /// Addresses of the running members.
     pub addresses: BTreeMap<MemberName, IpAddr>,
@@ -41,7 +40,7 @@ pub struct Inquiry {
 
 /// Why a member did not send its copy. The texts continue a sentence that begins with the member's name.
 #[derive(Debug, thiserror::Error)]
-pub enum Silence {
+pub enum NoCopyReason {
     #[error("has no running pod")]
     NoPod,
     #[error(transparent)]
@@ -53,26 +52,25 @@ pub enum Silence {
     OtherMember,
 }
 
-/// The answers by member.
-pub type Replies = BTreeMap<MemberName, Result<Kept, Silence>>;
+pub type Replies = BTreeMap<MemberName, Result<Kept, NoCopyReason>>;
 
-/// The outcome of an attempt to restore a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Restoration {
-    /// The record is not lost.
     NotLost,
-    /// The newest copy was put back.
+    /// The newest copy was restored.
     Restored {
         epoch: Epoch,
-        /// The number of the write, which counts within the cluster's life.
+        /// The record's write counter.
         generation: u64,
         /// How many members answered.
         members: usize,
     },
-    /// There is a Lease now: the empty one in the record's place, or one that another writer created.
+    /// A Lease exists now: either the placeholder, or one that another writer created.
     RecordAppeared,
     /// The record stays lost for now.
-    Failed { why: String },
+    Failed {
+        why: String,
+    },
 }
 
 /// Finds the members to ask; `None` when the record may still exist, or the cluster is new and never had one.
@@ -83,7 +81,8 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         return None;
     }
     let name = cluster.name_any();
-    // Claims are matched by name. One that another cluster left only adds a member that must answer.
+    // Claims are matched by name. A leftover claim of another cluster is safe, because it only adds one more
+    // member that must answer.
     let member = |claim: &str| {
         let pod = claim.strip_prefix(names::DATA_CLAIM)?.strip_prefix('-')?;
         names::ordinal(&name, pod).map(|_| MemberName(pod.to_owned()))
@@ -102,41 +101,36 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })
 }
 
-/// Whether a pod belongs to this very cluster, by the UIDs of its owners. An older cluster may have had the
-/// same name.
+/// Whether a pod belongs to this cluster, by the UIDs of its owners. An older cluster may have had the same
+/// name.
 fn is_ours(cluster: &PostgresCluster, observed: &ObservedObjects, pod: &Pod) -> bool {
     let Some(set) = &observed.stateful_set else { return false };
-    belongs_to(set.owner_references(), cluster.metadata.uid.as_ref())
-        && belongs_to(pod.owner_references(), set.metadata.uid.as_ref())
-}
-
-fn belongs_to(owners: &[OwnerReference], uid: Option<&String>) -> bool {
-    uid.is_some() && owners.iter().any(|owner| Some(&owner.uid) == uid)
+    is_owned_by(set, cluster.metadata.uid.as_deref()) && is_owned_by(pod, set.metadata.uid.as_deref())
 }
 
 /// Chooses the record to restore.
 ///
 /// # Errors
-/// Why none can be restored, for the status.
+/// Returns a message for the status if no record can be restored.
 pub fn choose_record(inquiry: &Inquiry, replies: &Replies) -> Result<Record, String> {
     let answers =
         replies.iter().filter_map(|(name, reply)| Some((name.clone(), reply.as_ref().ok()?.clone())));
     let answers: BTreeMap<MemberName, Kept> = answers.collect();
     match ha::lost_record::rebuilt(&inquiry.members, &inquiry.former, &answers) {
         Ok(record) if record.cluster_uid != inquiry.identity => {
-            Err("what members keep is the record of another cluster".to_owned())
+            Err("the members' copies are the record of another cluster".to_owned())
         }
         Ok(record) => Ok(record),
         Err(why) => Err(explain(&why, replies)),
     }
 }
 
-/// Adds the reason of each silent member.
+/// Formats the error, and adds why each silent member did not answer.
 fn explain(why: &NotRebuilt, replies: &Replies) -> String {
     let NotRebuilt::Silent { members } = why else { return why.to_string() };
     let reason = |name: &MemberName| match replies.get(name) {
         Some(Err(silence)) => format!("{name} {silence}"),
-        Some(Ok(_)) | None => format!("{name} {}", Silence::NoPod),
+        Some(Ok(_)) | None => format!("{name} {}", NoCopyReason::NoPod),
     };
     let reasons: Vec<String> = members.iter().map(reason).collect();
     format!("{why} ({})", reasons.join(", "))
@@ -199,14 +193,13 @@ fn build_member_client(secret: Option<&Secret>) -> Result<MemberClient, String> 
     MemberClient::new(&bundle, &certificate, &key).map_err(|error| telemetry::report(&error))
 }
 
-/// Asks all members at the same time.
 async fn ask_members(client: &MemberClient, inquiry: &Inquiry, cluster: &str, namespace: &str) -> Replies {
     let volumes = inquiry.members.iter().chain(&inquiry.former);
     let names: BTreeSet<&MemberName> = volumes.chain(inquiry.addresses.keys()).collect();
     let replies = names.into_iter().map(|name| async move {
         let reply = match inquiry.addresses.get(name) {
             Some(address) => ask_member(client, cluster, namespace, name, *address).await,
-            None => Err(Silence::NoPod),
+            None => Err(NoCopyReason::NoPod),
         };
         if let Err(silence) = &reply {
             tracing::debug!(namespace, cluster, member = %name, why = telemetry::report(silence), "a member did not send its copy of the record");
@@ -222,9 +215,9 @@ async fn ask_member(
     namespace: &str,
     name: &MemberName,
     address: IpAddr,
-) -> Result<Kept, Silence> {
+) -> Result<Kept, NoCopyReason> {
     let host = names::member_host(cluster, namespace, &name.0);
     let at = SocketAddr::new(address, names::ports::PEER);
-    let kept = client.ask(&host, at, Question::LostRecord).await?.kept.ok_or(Silence::NoCopy)?;
-    if kept.member.name == *name { Ok(kept) } else { Err(Silence::OtherMember) }
+    let kept = client.ask(&host, at, Question::LostRecord).await?.kept.ok_or(NoCopyReason::NoCopy)?;
+    if kept.member.name == *name { Ok(kept) } else { Err(NoCopyReason::OtherMember) }
 }

@@ -1,4 +1,4 @@
-//! `matriarch-operator`.
+//! The entry point of `matriarch-operator`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The metrics of the operator. Labels have a bounded number of values, so they never contain names of clusters.
+//! The metrics of the operator. To keep their cardinality low, labels never contain cluster names.
 
 use kubernetes::client::{ApiRequest, RequestObserver};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};

@@ -1,8 +1,9 @@
 //! Keeps clusters from delaying the deletion of their namespace.
 //!
-//! Kubernetes begins to empty a namespace five seconds after its deletion. If it then finds members, it may not look
-//! again for half of their grace period, a quarter of an hour. It also deletes the Role of a namespaced operator, which
-//! could no longer remove its finalizers. So the operator removes both pods and finalizers within those five seconds.
+//! Kubernetes begins to empty a namespace five seconds after its deletion. If it finds member pods then, it
+//! may wait for half of their grace period, a quarter of an hour, before it checks again. It also deletes the
+//! Role of a namespaced operator, which could then no longer remove its finalizers. So the operator removes
+//! both pods and finalizers within those five seconds.
 
 use std::time::Duration;
 
@@ -20,18 +21,18 @@ use kube::{
 use kubernetes::{CallError, Calls, Object, delete::Deletion};
 
 /// How often a namespaced operator reads its namespaces. A Role cannot allow watching them.
-const POLL: Duration = Duration::from_secs(1);
-/// The time in which members may stop in order and archive their last WAL.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long members get to shut down cleanly and archive their last WAL.
 const ORDERLY_STOP: Duration = Duration::from_secs(3);
-/// Members write their cluster's status, so the removal of a finalizer may meet conflicts.
+/// Members update their cluster's status, so removing its finalizer may fail with a conflict.
 const ATTEMPTS: usize = 5;
 
-/// Looks after one namespace, or after all. Never returns.
-pub async fn run(calls: Calls, watches: Client, scope: Option<String>) {
+/// Handles the deletion of the namespace `scope`, or of any namespace if it is `None`. Never returns.
+pub async fn handle_deletions(calls: Calls, watches: Client, scope: Option<String>) {
     if let Some(namespace) = scope {
         loop {
-            release(&calls, &namespace).await;
-            tokio::time::sleep(POLL).await;
+            release_if_terminating(&calls, &namespace).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     let terminating = watcher::Config::default().fields("status.phase=Terminating");
@@ -39,15 +40,14 @@ pub async fn run(calls: Calls, watches: Client, scope: Option<String>) {
     let calls = &calls;
     let released = namespaces.for_each_concurrent(None, |namespace| async move {
         match namespace {
-            Ok(namespace) => release(calls, &namespace.name_any()).await,
+            Ok(namespace) => release_if_terminating(calls, &namespace.name_any()).await,
             Err(error) => tracing::warn!(%error, "cannot watch namespaces, so their deletion may take long"),
         }
     });
     released.await;
 }
 
-/// Does nothing unless the namespace is being deleted.
-async fn release(calls: &Calls, namespace: &str) {
+async fn release_if_terminating(calls: &Calls, namespace: &str) {
     if !calls.is_namespace_terminating(namespace).await {
         return;
     }
@@ -66,7 +66,8 @@ async fn release(calls: &Calls, namespace: &str) {
 }
 
 async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallError> {
-    // A cluster in another namespace stays, so it must still drop the roles and databases that are deleted here.
+    // Keep the finalizer if the resource's cluster is in another namespace. That cluster survives, and must
+    // still drop the role or database.
     let is_here = |cluster: &ClusterReference| cluster.namespace.as_ref().is_none_or(|its| its == namespace);
     remove_finalizer(calls, namespace, FINALIZER, |_: &PostgresCluster| true).await?;
     remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresRole| is_here(&it.spec.cluster)).await?;

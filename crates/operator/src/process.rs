@@ -1,7 +1,7 @@
 //! Starts the parts of the operator: clients, leader election, controllers and HTTP endpoints.
 //!
-//! Only one replica reconciles. When it loses the leadership, its process ends, so that no outdated memory
-//! remains, and the Deployment starts it again.
+//! Only the leading replica reconciles. When it loses the leadership, the process exits and Kubernetes
+//! restarts it, so that no stale in-memory state remains.
 
 use std::{
     sync::{
@@ -27,7 +27,7 @@ use crate::{
     backoff::Backoff,
     backups::{self, BackupsContext},
     build::network_policy::OperatorPods,
-    config::{Defaults, Label, RunArgs, find_cluster_domain},
+    config::{Defaults, RunArgs, find_cluster_domain},
     databases::{self, DatabasesContext},
     http,
     metrics::Metrics,
@@ -36,16 +36,16 @@ use crate::{
     watches,
 };
 
-/// Bound of one request to the API server.
-const REQUEST_BOUND: Duration = Duration::from_secs(10);
+/// The timeout of one request to the API server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long running reconciliations may take to end after a signal.
-const SHUTDOWN_BOUND: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 mod leadership;
 
-use leadership::Leadership;
+use leadership::ReplicaLeadership;
 
-/// Runs the operator until a signal.
+/// Runs the operator until SIGTERM or SIGINT.
 ///
 /// # Errors
 /// The operator could not start, or lost the leadership.
@@ -61,9 +61,10 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         ..
     } = args;
     let metrics = Metrics::default();
-    let clients = Clients::build(Origin::Infer, REQUEST_BOUND).await.context("client for the API server")?;
-    let clients = clients.with_observer(Origin::Infer, REQUEST_BOUND, Arc::new(metrics.clone()));
-    let calls = Calls::new(clients.calls.clone(), REQUEST_BOUND);
+    let clients =
+        Clients::build(Origin::Infer, REQUEST_TIMEOUT).await.context("client for the API server")?;
+    let clients = clients.with_observer(Origin::Infer, REQUEST_TIMEOUT, Arc::new(metrics.clone()));
+    let calls = Calls::new(clients.calls.clone(), REQUEST_TIMEOUT);
 
     let mut registry = telemetry::metrics::Metrics::new("operator", env!("CARGO_PKG_VERSION"));
     metrics.register(&mut registry);
@@ -74,7 +75,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     let signal = stop_signal();
     tokio::pin!(signal);
     let namespace = leader_election_namespace.unwrap_or_else(|| clients.namespace.clone());
-    let mut leadership = Leadership::join_election(&clients, &namespace, &identity)?;
+    let mut leadership = ReplicaLeadership::join_election(&clients, &namespace, &identity)?;
     let connected = leadership.set_ready_when_connected(ready.clone());
     tracing::info!(identity, namespace, "waiting for the leadership");
     tokio::select! {
@@ -93,10 +94,11 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     let databases_context = Arc::new(DatabasesContext::new(calls.clone(), defaults.agent_image.clone()));
     let events = EventRecorder::new(calls.clone(), "matriarch-operator", &identity);
     let backups_context = Arc::new(BackupsContext::new(calls.clone(), events.clone(), metrics.clone()));
+    let labels = pod_labels.into_iter().collect();
     let context = Arc::new(Context {
         events,
         applier: Applier::new(calls),
-        operator_pods: operator_pods(&clients.namespace, pod_labels),
+        operator_pods: OperatorPods { namespace: clients.namespace.clone(), labels },
         defaults,
         metrics: metrics.clone(),
         backoff: Backoff::default(),
@@ -120,38 +122,35 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
             .for_each(|result| async move { log_failed_watch(result) })
     }));
     for scope in &scopes {
-        tokio::spawn(namespace_deletion::run(
-            context.calls().clone(),
-            clients.watches.clone(),
-            scope.clone(),
-        ));
+        let (calls, watches) = (context.calls().clone(), clients.watches.clone());
+        tokio::spawn(namespace_deletion::handle_deletions(calls, watches, scope.clone()));
     }
     tokio::pin!(databases, backups, controllers);
     tokio::select! {
-            _ = &mut controllers => Err(anyhow::anyhow!("the controllers ended")),
-            _ = &mut databases => Err(anyhow::anyhow!("the controllers of roles and databases ended")),
-            _ = &mut backups => Err(anyhow::anyhow!("the controllers of backups ended")),
-            ended = &mut server => match ended.context("http task")?.context("serve http")? {},
-            () = leadership.wait_until_lost() => Err(anyhow::anyhow!("the leadership was lost")),
-            signal = &mut signal => {
-                tracing::info!(signal, "stopping");
-                stop.cancel();
-    context.turns.close();
-                // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
-                // would repeat each other's writes.
-                let last_reconciliations = tokio::time::timeout(SHUTDOWN_BOUND, async {
-                    tokio::select! {
-                        _ = controllers => {}
-                        () = leadership.wait_until_lost() => {}
-                    }
-                });
-                if last_reconciliations.await.is_err() {
-                    tracing::warn!("reconciliations did not end in time");
+        _ = &mut controllers => Err(anyhow::anyhow!("the controllers ended")),
+        _ = &mut databases => Err(anyhow::anyhow!("the controllers of roles and databases ended")),
+        _ = &mut backups => Err(anyhow::anyhow!("the controllers of backups ended")),
+        ended = &mut server => match ended.context("http task")?.context("serve http")? {},
+        () = leadership.wait_until_lost() => Err(anyhow::anyhow!("the leadership was lost")),
+        signal = &mut signal => {
+            tracing::info!(signal, "stopping");
+            stop.cancel();
+            context.turns.close();
+            // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
+            // would repeat each other's writes.
+            let last_reconciliations = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
+                tokio::select! {
+                    _ = controllers => {}
+                    () = leadership.wait_until_lost() => {}
                 }
-                leadership.release().await;
-                Ok(())
+            });
+            if last_reconciliations.await.is_err() {
+                tracing::warn!("reconciliations did not end in time");
             }
+            leadership.release().await;
+            Ok(())
         }
+    }
 }
 
 fn read_defaults(args: &RunArgs) -> anyhow::Result<Defaults> {
@@ -160,12 +159,6 @@ fn read_defaults(args: &RunArgs) -> anyhow::Result<Defaults> {
     platform.cluster_domain = platform.cluster_domain.or_else(own_domain);
     let defaults = Defaults::new(&args.default_images, args.default_major, args.agent_image.clone());
     Ok(Defaults { allow_host_access: args.allow_host_access, platform, ..defaults.context("flags")? })
-}
-
-/// The pods of this operator, which members allow to connect.
-fn operator_pods(namespace: &str, labels: Vec<Label>) -> OperatorPods {
-    let labels = labels.into_iter().map(|label| (label.key, label.value)).collect();
-    OperatorPods { namespace: namespace.to_owned(), labels }
 }
 
 /// What each controller watches: one namespace, or all (`None`).
@@ -186,8 +179,9 @@ async fn stop_signal() -> &'static str {
     }
 }
 
-/// Logs what has not been logged yet: `handle_error` has logged failed reconciliations. Retained objects wake the controller
-/// although their cluster is gone.
+/// Logs errors of the watches and the queue. `handle_error` has already logged failed reconciliations.
+/// `ObjectNotFound` is normal, because retained objects still trigger the controller after their cluster is
+/// gone.
 fn log_failed_watch<T, R, Q>(result: Result<T, ControllerError<R, Q>>)
 where
     R: std::error::Error + 'static,

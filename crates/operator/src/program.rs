@@ -1,6 +1,7 @@
 //! The program `matriarch-operator`: parses the command line, starts the operator and reports how it ended.
 //!
-//! It is part of the library, so that the binary and the tests' copy of it do not compile the operator twice.
+//! This is part of the library, so that the real binary and the one that the tests build share one
+//! compilation of the operator.
 
 use std::process::ExitCode;
 
@@ -8,18 +9,18 @@ use anyhow::Context as _;
 use clap::Parser as _;
 
 use crate::{
-    config::{Cli, Command},
+    config::{OperatorCli, OperatorCommand},
     process::run_operator,
 };
 
 pub fn main() -> ExitCode {
-    let Cli { command } = Cli::parse();
+    let OperatorCli { command } = OperatorCli::parse();
     if telemetry::init().is_err() {
         eprintln!("a log subscriber is already installed");
     }
     let ended =
         tokio::runtime::Runtime::new().context("start the runtime").and_then(|runtime| match command {
-            Command::Run(args) => runtime.block_on(run_operator(args)),
+            OperatorCommand::Run(args) => runtime.block_on(run_operator(args)),
         });
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,7 +1,7 @@
 //! Reconciles one PostgresCluster. `reconcile_cluster` is the whole flow: three checks, then five steps.
 //!
-//! It reads everything anew each time and does not ask why it was called. No decision depends on anything
-//! that the operator remembers, so that another operator can continue at any point.
+//! Each reconciliation reads everything afresh, regardless of which event triggered it. No decision depends
+//! on in-memory state, so another operator process can continue at any point.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use futures::TryFutureExt as _;
 use kube::{ResourceExt as _, core::DeserializeGuard, runtime::controller::Action};
 
 use crate::{
-    apply::{Applied, apply},
+    apply::{ApplyOutcome, apply},
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
     dereference::dereference,
     lost_record,
@@ -28,19 +28,19 @@ pub use context::Context;
 pub use election_pause::ElectionPauses;
 pub use error::Error;
 
-/// Bound of one reconciliation: more than twice what its requests take in the worst case.
-const BOUND: Duration = Duration::from_secs(120);
-/// Time to the next reconciliation while changes are in progress that may cause no watch event, such as the
-/// age of a pod.
-const SOON: Duration = Duration::from_secs(5);
-/// Time to the next reconciliation while the cluster depends on objects that the operator does not watch: a policy that
-/// has refused an object, what the template of a halted roll-out names, or the user's certificate.
-const UNWATCHED: Duration = Duration::from_secs(60);
-/// Time to the next reconciliation of a settled cluster. It renews certificates and corrects changes that no
-/// watch has reported.
-const AT_REST: Duration = Duration::from_secs(600);
+/// This is more than twice what the requests of one reconciliation take in the worst case.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Applies while a change is in progress, because the next step may depend on time alone, such as a pod's
+/// age.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Applies while the cluster depends on objects that the operator does not watch: an admission policy that
+/// refused an object, the objects that a rolled-back template refers to, or the user's certificate.
+const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
+/// Applies to a settled cluster, in order to renew certificates and correct changes that no watch has
+/// reported.
+const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Takes the cluster one step nearer to its spec.
+/// Moves the cluster one step closer to its spec.
 async fn reconcile_cluster(cluster: &PostgresCluster, context: &Context) -> Result<Action, Error> {
     if let Some(action) = check_deletion(cluster, context).await? {
         return Ok(action);
@@ -67,7 +67,7 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &Context) -> Resu
 }
 
 /// Decides when to reconcile the cluster again, if no watch event comes before.
-fn schedule_next(results: &StatusInputs<'_>, applied: Applied) -> Result<Action, Error> {
+fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Action, Error> {
     if let Some(error) = applied.error {
         return Err(Error::Apply(error));
     }
@@ -83,9 +83,9 @@ fn schedule_next(results: &StatusInputs<'_>, applied: Applied) -> Result<Action,
     let names_certificate = results.observed.cluster.spec.tls.is_some();
     let pause = match (is_changing, is_refused_by_kubernetes || results.halted.is_some() || names_certificate)
     {
-        (true, _) => SOON,
-        (false, true) => UNWATCHED,
-        (false, false) => AT_REST,
+        (true, _) => PROGRESS_INTERVAL,
+        (false, true) => UNWATCHED_INTERVAL,
+        (false, false) => IDLE_INTERVAL,
     };
     let update_begins = results.image.postponed.as_ref().and_then(|image| image.postponement.begins);
     let until_update =
@@ -93,7 +93,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: Applied) -> Result<Action,
     Ok(Action::requeue(until_update.map_or(pause, |until| until.min(pause))))
 }
 
-/// Reconciles the cluster that a watch event names. The controller calls this.
+/// The controller's entry point. Waits for a free slot, reads the cluster again and applies the timeout.
 pub async fn reconcile(
     object: Arc<DeserializeGuard<PostgresCluster>>,
     context: Arc<Context>,
@@ -104,7 +104,8 @@ pub async fn reconcile(
     if let Some(rest) = context.election_pauses.remaining(&uid) {
         return Ok(Action::requeue(rest));
     }
-    // Read the object again, because the cache may be old: an older spec would undo what was done for a newer one.
+    // Read the object again, because the cache may be stale and an older spec would undo the work for a newer
+    // one.
     let (namespace, name) = (cached.namespace().unwrap_or_default(), cached.name_any());
     let read = || context.calls().get::<PostgresCluster>(&namespace, &name).map_err(Error::Dereference);
     if cached.status.is_none()
@@ -112,16 +113,18 @@ pub async fn reconcile(
     {
         Box::pin(report_queued(context.calls(), &new)).await.map_err(Error::Status)?;
     }
-    let Ok(_turn) = context.turns.acquire().await else { return Ok(Action::await_change()) };
+    let Ok(_permit) = context.turns.acquire().await else { return Ok(Action::await_change()) };
     let Some(cluster) = read().await? else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_cluster(&cluster, &context));
-    let action = tokio::time::timeout(BOUND, reconciliation).await.map_err(|_| Error::Timeout(BOUND))??;
+    let action = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation)
+        .await
+        .map_err(|_| Error::Timeout(RECONCILE_TIMEOUT))??;
     context.backoff.reset(&cluster.uid().unwrap_or_default());
     Ok(action)
 }
 
-/// Logs the error of a reconciliation, and decides when to try again: ever later, unless another writer was
-/// merely faster.
+/// Logs the error of a reconciliation and schedules the retry: after one second for a write conflict, and
+/// with exponential backoff otherwise.
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
 pub fn handle_error(
     object: Arc<DeserializeGuard<PostgresCluster>>,

@@ -1,18 +1,17 @@
-//! Entries beside the members' settings, in the ConfigMap that members watch. Each belongs to a controller of its own,
-//! so that the settings can be applied without them.
+//! Writes additional keys into the ConfigMap with the members' settings. The controllers for backups and for
+//! databases each own one key, so applying the settings does not touch these keys.
 
 use std::collections::BTreeMap;
 
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use kubernetes::{CallError, Calls, FieldManager, bounded};
+use kube::ResourceExt as _;
+use kubernetes::{CallError, Calls};
 use serde_json::json;
 
-/// Writes an entry, or removes it. False when the settings do not exist yet.
+use crate::writes::merge_patch;
+
+/// Writes an entry, or removes it if `value` is `None`. Returns false if the ConfigMap does not exist yet.
 pub(crate) async fn write(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -29,12 +28,6 @@ pub(crate) async fn write(
         "metadata": {"uid": settings.metadata.uid},
         "data": BTreeMap::from([(key, value)]),
     });
-    let params = PatchParams {
-        field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-        ..PatchParams::default()
-    };
-    let api = Api::<ConfigMap>::namespaced(calls.client().clone(), &namespace);
-    bounded("write beside the settings", calls.bound(), api.patch(&name, &params, &Patch::Merge(&patch)))
-        .await?;
+    merge_patch(calls, "write beside the settings", &settings, &patch).await?;
     Ok(true)
 }

@@ -18,7 +18,7 @@ use kubernetes::{
     events::EventRecorder,
 };
 
-use crate::{apply::Applied, build::plan::actions::Progress, dereference::ObservedCluster};
+use crate::{apply::ApplyOutcome, build::plan::actions::Progress, dereference::ObservedCluster};
 
 mod backup;
 mod conditions;
@@ -29,16 +29,17 @@ mod restore_drill;
 
 pub use inputs::StatusInputs;
 
-/// Writes the status if it says anything new, and sends Events about changes.
+/// Writes the status if it has changed, and sends Events about changes.
 pub async fn report_status(
     calls: &Calls,
     events: &EventRecorder,
     inputs: &StatusInputs<'_>,
-    applied: &Applied,
+    applied: &ApplyOutcome,
 ) -> Result<(), CallError> {
     let cluster = &inputs.observed.cluster;
     let status = compute_status(inputs);
-    // The leader writes `status.master`. A stopped cluster has no agent left to remove it, so the operator does.
+    // The leader writes `status.master`. A stopped cluster has no agent left to remove it, so the operator
+    // does.
     if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.master.is_some()) {
         calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "master").await?;
     }
@@ -49,8 +50,8 @@ pub async fn report_status(
     Ok(())
 }
 
-/// Tells the user that the operator has seen a new cluster. When many are created at once, their first reconciliations
-/// wait for each other.
+/// Writes a first status, which shows that the operator has seen a new cluster. If many clusters are created
+/// at once, their first reconciliation may have to wait for a while.
 pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
     let message = "the operator is about to check the spec and create the cluster's objects";
     let ready = Wanted::new(types::READY, false, reasons::INITIALISING, message);

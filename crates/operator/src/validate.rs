@@ -1,10 +1,11 @@
-//! Step 2: accepts or refuses the spec, without any client, and chooses what the spec leaves out.
+//! Step 2: accepts or refuses the spec, and chooses values for omitted fields. Makes no API calls.
 //!
-//! It checks what the schema cannot: parameters, lines of `pg_hba.conf`, the pod template. A refused spec
-//! leaves the running cluster as it is. The API server may have an older schema than this operator, so the
-//! code relies on no bound of the schema. `tests/reconciliation/validate.rs` lists what is refused, with each message.
+//! This step checks what the CRD schema cannot, such as parameters, `pg_hba.conf` lines and the pod template.
+//! A refused spec leaves the running cluster unchanged. The installed CRD may be older than this operator, so
+//! the code does not rely on the schema's limits. `tests/reconciliation/validate.rs` lists the refusals with
+//! their messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::{
     PostgresCluster, PostgresClusterSpec, names,
@@ -17,6 +18,7 @@ use kube::ResourceExt as _;
 use crate::{
     config::Defaults,
     dereference::{ObservedCluster, facts::is_bound},
+    ownership::owner_reference,
 };
 
 mod backup;
@@ -31,20 +33,18 @@ pub mod release;
 mod restore_source;
 
 use choices::EarlierChoices;
-use cluster::{ValidatedCluster, owner_reference};
+use cluster::ValidatedCluster;
 use image_update::ImageReport;
-use refusal::{Refusal, Refusals};
+use refusal::{SpecRefusal, SpecRefusals};
 
-/// The result of this step.
 #[derive(Debug)]
 pub struct Validation {
-    /// The cluster with everything that the user left out, or why its spec is refused.
-    pub cluster: Result<ValidatedCluster, Refusal>,
+    /// The cluster with all omitted values filled in, or why its spec is refused.
+    pub cluster: Result<ValidatedCluster, SpecRefusal>,
     /// How the image of PostgreSQL compares with the operator's default.
     pub image: ImageReport,
 }
 
-/// Accepts or refuses the spec of an observed cluster.
 pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let earlier = EarlierChoices::new(observed, defaults);
     let cluster =
@@ -55,33 +55,33 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     Validation { image: image.unwrap_or_default(), cluster }
 }
 
-/// Refuses a new storage class while there is no data yet but a volume of another class. Volumes that exist
-/// stay as they are.
-fn check_storage_class(observed: &ObservedCluster) -> Result<(), Refusal> {
+/// Before the cluster has data, refuses a storage class that differs from that of an existing volume, because
+/// existing volumes cannot change their class.
+fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {
         return Ok(());
     }
     let other = observed.objects.claims.iter().filter(|claim| is_bound(claim)).find_map(|claim| {
         let class = claim.spec.as_ref()?.storage_class_name.clone().filter(|class| class != wanted)?;
-        Some(Refusal::StorageClass { claim: claim.metadata.name.clone()?, class })
+        Some(SpecRefusal::StorageClass { claim: claim.metadata.name.clone()?, class })
     });
     other.map_or(Ok(()), Err)
 }
 
-/// Validates the spec. If members run already and only the pod template is refused, because it could reach
-/// the node, the cluster goes on with its last good template, so that its certificates, size and other
-/// settings are still looked after.
+/// Validates the spec. If its only fault is a pod template with access to the node, a running cluster
+/// continues with its last good template. That way the operator still manages its certificates, size and
+/// other settings.
 fn validate_or_keep_template(
     observed: &ObservedCluster,
     defaults: &Defaults,
     earlier: &EarlierChoices,
-) -> Result<ValidatedCluster, Refusal> {
+) -> Result<ValidatedCluster, SpecRefusal> {
     let identity = observed.objects.data_identity();
     let resolved = restore_source::resolve(observed)?;
     let validate = |defaults: &Defaults| validate_spec(&resolved, identity.as_deref(), defaults, earlier);
     match validate(defaults) {
-        Err(refusal @ Refusal::HostAccess { .. })
+        Err(refusal @ SpecRefusal::HostAccess { .. })
             if observed.objects.template_memory().last_good.is_some() =>
         {
             let mut cluster = validate(&Defaults { allow_host_access: true, ..defaults.clone() })?;
@@ -92,28 +92,27 @@ fn validate_or_keep_template(
     }
 }
 
-/// Accepts a spec, or refuses it with everything that is wrong. `identity` is the UID that identifies the cluster's
-/// data, if there is any.
+/// Accepts a spec, or refuses it with everything that is wrong. `identity` is the UID that identifies the
+/// cluster's data, if there is any.
 pub fn validate_spec(
     cluster: &PostgresCluster,
     identity: Option<&str>,
     defaults: &Defaults,
     earlier: &EarlierChoices,
-) -> Result<ValidatedCluster, Refusal> {
+) -> Result<ValidatedCluster, SpecRefusal> {
     let spec = &cluster.spec;
     let name = cluster.name_any();
-    let namespace = cluster.namespace().ok_or(Refusal::Incomplete("metadata.namespace"))?;
-    let uid = cluster.uid().ok_or(Refusal::Incomplete("metadata.uid"))?;
-    let owner = owner_reference(cluster).ok_or(Refusal::Incomplete("metadata.uid"))?;
-    let mut refusals = Refusals::default();
+    let namespace = cluster.namespace().ok_or(SpecRefusal::Incomplete("metadata.namespace"))?;
+    let uid = cluster.uid().ok_or(SpecRefusal::Incomplete("metadata.uid"))?;
+    let owner = owner_reference(cluster).ok_or(SpecRefusal::Incomplete("metadata.uid"))?;
+    let mut refusals = SpecRefusals::default();
     refusals.keep(check_name(&name));
     refusals.keep(check_acks(spec));
-    let parameters: BTreeMap<String, String> =
-        spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string())).collect();
+    let parameters = memory::parameters_as_text(spec);
     let refused =
         parameters::check_all(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    refusals.extend(refused.into_iter().map(Refusal::Parameter));
-    refusals.extend(memory::find_refusal(spec, &parameters).map(Refusal::Memory));
+    refusals.extend(refused.into_iter().map(SpecRefusal::Parameter));
+    refusals.extend(memory::find_refusal(spec, &parameters).map(SpecRefusal::Memory));
     refusals.extend(spec.postgres.hba.iter().enumerate().filter_map(|(index, line)| {
         let has_secret = spec.postgres.hba_secret.is_some();
         check_hba_line(index, line, has_secret).err()
@@ -147,24 +146,23 @@ pub fn validate_spec(
     })
 }
 
-/// Refuses more acknowledgements than there are standbys.
-fn check_acks(spec: &PostgresClusterSpec) -> Result<(), Refusal> {
+fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     let (acks, instances) = (spec.durability.acks, spec.instances);
     let is_quorum = spec.durability.mode == api::DurabilityMode::Quorum;
     if is_quorum && instances > 1 && acks >= instances {
-        return Err(Refusal::TooManyAcks { acks, instances });
+        return Err(SpecRefusal::TooManyAcks { acks, instances });
     }
     Ok(())
 }
 
-/// Checks a line of `pg_hba.conf`. `has_secret`: the spec names the Secret that options take their values from.
-fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), Refusal> {
-    hba::check(line).map_err(|why| Refusal::Hba { index, why })?;
+/// Checks a line of `pg_hba.conf`. `has_secret` says whether `postgres.hbaSecret` is set.
+fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), SpecRefusal> {
+    hba::check(line).map_err(|why| SpecRefusal::Hba { index, why })?;
     let references = hba::references(line);
     if has_secret {
-        references.map_err(|why| Refusal::Hba { index, why })?;
+        references.map_err(|why| SpecRefusal::Hba { index, why })?;
     } else if let Some(option) = references.iter().flatten().next() {
-        return Err(Refusal::NoHbaSecret { index, option: option.to_string() });
+        return Err(SpecRefusal::NoHbaSecret { index, option: option.to_string() });
     }
     Ok(())
 }
@@ -175,8 +173,9 @@ fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads the annotation that forces a promotion. An incomplete one is refused, because the promotion loses data.
-fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedPromotion>, Refusal> {
+/// Reads the annotation that forces a promotion. An incomplete one is refused, because the promotion loses
+/// data.
+fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedPromotion>, SpecRefusal> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Promote {
@@ -186,29 +185,29 @@ fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedProm
     }
     let Some(text) = cluster.annotations().get(labels::PROMOTE) else { return Ok(None) };
     let Promote { member, epoch, allow_data_loss } =
-        serde_json::from_str(text).map_err(|error| Refusal::Promote { why: error.to_string() })?;
+        serde_json::from_str(text).map_err(|error| SpecRefusal::Promote { why: error.to_string() })?;
     if !allow_data_loss {
-        return Err(Refusal::Promote { why: "allowDataLoss is not true".to_owned() });
+        return Err(SpecRefusal::Promote { why: "allowDataLoss is not true".to_owned() });
     }
     Ok(Some(ForcedPromotion { member, epoch }))
 }
 
-fn check_name(name: &str) -> Result<(), Refusal> {
+fn check_name(name: &str) -> Result<(), SpecRefusal> {
     let word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let good = name.len() <= names::MAX_CLUSTER_NAME
         && name.bytes().next().is_some_and(|first| first.is_ascii_lowercase())
         && name.bytes().all(word)
         && !name.ends_with('-');
-    if good { Ok(()) } else { Err(Refusal::Name { name: name.to_owned() }) }
+    if good { Ok(()) } else { Err(SpecRefusal::Name { name: name.to_owned() }) }
 }
 
-fn check_services(cluster: &str, spec: &PostgresClusterSpec) -> Result<(), Refusal> {
+fn check_services(cluster: &str, spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     let (write, read) = (spec.services.write_name(cluster), spec.services.read_name(cluster));
     let headless = names::headless_service(cluster);
     for name in [&write, &read] {
         if *name == headless {
-            return Err(Refusal::ServiceName { name: name.clone() });
+            return Err(SpecRefusal::ServiceName { name: name.clone() });
         }
     }
-    if write == read { Err(Refusal::ServiceName { name: write }) } else { Ok(()) }
+    if write == read { Err(SpecRefusal::ServiceName { name: write }) } else { Ok(()) }
 }

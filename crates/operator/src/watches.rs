@@ -29,7 +29,7 @@ use kube::{
     runtime::{Controller, reflector::ObjectRef, watcher},
 };
 
-/// The guard keeps a PostgresCluster that cannot be parsed from stopping the others.
+/// The guard keeps one PostgresCluster that cannot be parsed from breaking the watch for all clusters.
 pub type Root = DeserializeGuard<PostgresCluster>;
 
 /// Builds the controller for one namespace, or for all.
@@ -37,7 +37,7 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     let config = watcher::Config::default();
     let owned = watcher::Config::default().labels(labels::CLUSTER);
     let root = scoped::<Root>(client, namespace);
-    let seen = Mutex::<HashMap<String, (u64, u64)>>::default();
+    let lease_hashes = Mutex::<HashMap<String, (u64, u64)>>::default();
     let watch = Watches { client, namespace, config: owned };
     let root = Controller::new(root, config);
     let root = watch.add::<StatefulSet>(root);
@@ -55,7 +55,7 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     let root = root.watches(
         scoped::<PartialObjectMeta<NetworkPolicy>>(client, namespace),
         watcher::Config::default(),
-        // A user's policy may select members, and then the operator deletes its own.
+        // Any policy in the namespace may select members, in which case the operator deletes its own.
         move |policy: PartialObjectMeta<NetworkPolicy>| {
             let clusters = clusters.state().into_iter();
             let near = clusters.filter(|cluster| cluster.namespace() == policy.namespace());
@@ -70,21 +70,22 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Every write changes `managedFields`, a deletion does not. So a Lease that arrives twice without
-            // a change was deleted, or only listed again.
+            // Skip mere renewals, which change `managedFields` but not the relevant record. If neither has
+            // changed, the Lease was deleted or listed again, and that must trigger a reconciliation.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();
             let key = lease.uid().unwrap_or_default();
-            let before = seen.lock().unwrap_or_else(PoisonError::into_inner).insert(key, (now, written));
+            let before =
+                lease_hashes.lock().unwrap_or_else(PoisonError::into_inner).insert(key, (now, written));
             let renewed = before.is_some_and(|before| before.0 == now && before.1 != written);
             (!renewed).then(|| cluster_of(&lease)).flatten()
         },
     )
 }
 
-/// The record in the annotation without the fields that each renewal changes. A text that is no record stays
-/// as it is.
+/// The record in the annotation without the fields that each renewal changes. An annotation that cannot be
+/// parsed is returned unchanged.
 fn relevant_record(annotation: Option<&String>) -> Option<String> {
     let text = annotation?;
     let record = serde_json::from_str::<Record>(text).ok();

@@ -1,8 +1,8 @@
 //! Writes single objects by server-side apply, if they belong to the cluster and have changed.
 //!
-//! A cluster at rest costs no write (L2): the applier remembers the content and the version of each object
-//! after its last apply, and applies again only when either differs. After a restart of the operator it
-//! applies every object once.
+//! An idle cluster must cause no writes (L2). So the applier remembers the content and the version of each
+//! object after its last apply, and applies it again only if either differs. After a restart of the operator,
+//! every object is applied once.
 
 use std::{
     collections::HashMap,
@@ -10,12 +10,14 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use api::names::labels;
 use kube::ResourceExt as _;
 use kubernetes::{Calls, FieldManager, Object};
 
 use super::error::ApplyError;
-use crate::validate::cluster::ValidatedCluster;
+use crate::{
+    ownership::{has_cluster_label, is_owned_by},
+    validate::cluster::ValidatedCluster,
+};
 
 /// The content that was applied to an object, and the version that the object had afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +29,7 @@ struct LastApply {
 #[derive(Debug)]
 pub struct Applier {
     calls: Calls,
-    /// By kind, namespace and name.
+    /// The key consists of kind, namespace and name.
     last: Mutex<HashMap<(String, String, String), LastApply>>,
 }
 
@@ -40,16 +42,23 @@ impl Applier {
         &self.calls
     }
 
+    pub(super) async fn get<K: Object>(
+        &self,
+        cluster: &ValidatedCluster,
+        name: &str,
+    ) -> Result<Option<K>, ApplyError> {
+        self.calls.get(&cluster.namespace, name).await.map_err(|source| ApplyError::object::<K>(name, source))
+    }
+
     /// Applies an object, unless nothing has changed since its last apply. Returns the object as the API
     /// server has it.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
-        let failed = |source| ApplyError::Object { kind: kind.clone(), name: name.clone(), source };
-        let there = self.calls.get::<K>(&cluster.namespace, &name).await.map_err(failed)?;
+        let there = self.get::<K>(cluster, &name).await?;
         let content = hash_content(object);
         let key = (kind.clone(), cluster.namespace.clone(), name.clone());
         if let Some(there) = there {
-            check_owner(cluster, &kind, &name, &there)?;
+            check_owner(cluster, &there)?;
             let version = version_of(&there);
             if self.last_apply(&key) == Some(LastApply { content, version }) {
                 return Ok(there);
@@ -59,7 +68,8 @@ impl Applier {
             // out of date.
             return Err(ApplyError::Gone { kind, name });
         }
-        let applied = self.calls.apply(FieldManager::OPERATOR, object).await.map_err(failed)?;
+        let applied = self.calls.apply(FieldManager::OPERATOR, object).await;
+        let applied = applied.map_err(|source| ApplyError::object::<K>(&name, source))?;
         let version = version_of(&applied);
         self.last.lock().unwrap_or_else(PoisonError::into_inner).insert(key, LastApply { content, version });
         tracing::debug!(kind, name, "applied");
@@ -71,21 +81,15 @@ impl Applier {
     }
 }
 
-/// Refuses an object of the same name that does not belong to the cluster.
-fn check_owner<K: Object>(
-    cluster: &ValidatedCluster,
-    kind: &str,
-    name: &str,
-    there: &K,
-) -> Result<(), ApplyError> {
-    let (kind, name) = (kind.to_owned(), name.to_owned());
+/// Fails if the existing object belongs to another owner or is being deleted.
+fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), ApplyError> {
+    let (kind, name) = (K::kind(&()).into_owned(), there.name_any());
     let other = there
         .owner_references()
         .iter()
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
-    // The UID of the owner suffices, because a user may have removed the label.
-    let owned = there.owner_references().iter().any(|owner| owner.uid == cluster.uid);
-    let ours = owned || there.labels().get(labels::CLUSTER).is_some_and(|there| *there == cluster.name);
+    // An owner reference is enough, because a user may have removed the label.
+    let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),
         (true, true, _) | (true, false, true) => Err(ApplyError::Leaving { kind, name }),
@@ -93,8 +97,8 @@ fn check_owner<K: Object>(
     }
 }
 
-/// A text that changes whenever the applied fields may have changed. It contains the generation, if there is
-/// one, because the resourceVersion also changes with each status that a controller of Kubernetes writes.
+/// Returns a string that changes whenever the applied fields may have changed. It is based on the generation
+/// if the object has one, because the resourceVersion also changes with every status update.
 fn version_of<K: Object>(object: &K) -> String {
     let meta = object.meta();
     match meta.generation {

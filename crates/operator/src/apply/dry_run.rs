@@ -1,8 +1,8 @@
 //! Asks the API server whether it accepts a new pod template, before the first pod gets it (K22).
 //!
-//! It asks for the StatefulSet and then for a pod, since admission treats them differently (K12). After a refusal the
-//! last good template stays in force, so that running and new members stay as they are.
-//! `tests/reconciliation/dry_run.rs` has the cases.
+//! Admission treats a StatefulSet and its pods differently, so there is one dry run for each (K12). After a
+//! refusal, the last good template stays in effect for running and new members. The tests are in
+//! `tests/reconciliation/dry_run.rs`.
 
 use api::names;
 use k8s_openapi::{
@@ -20,11 +20,11 @@ use crate::{
     dereference::{facts::template_hash, objects::ObservedObjects},
 };
 
-/// Why the API server refuses the members' pod template; `None` when it accepts it or the template is in
-/// force already.
+/// Returns why the API server refuses the members' pod template, or `None` if the template is accepted or
+/// already in effect.
 ///
 /// # Errors
-/// The API server did not answer the question.
+/// The dry run failed for a reason that has nothing to do with the template.
 pub async fn find_refusal(
     calls: &Calls,
     observed: &ObservedObjects,
@@ -42,7 +42,7 @@ pub async fn find_refusal(
         Err(error) if is_about_the_object(&error) => return Ok(Some(error.message())),
         Err(error) => return Err(error),
     }
-    // Ask for the first member that would be replaced, or for the first one that a stopped cluster would start.
+    // Try the pod that a roll-out would replace first, or the first pod that a stopped cluster would start.
     let name = existing.metadata.name.as_deref().map(|cluster| names::pod(cluster, 0));
     let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);
@@ -50,7 +50,7 @@ pub async fn find_refusal(
     find_pod_refusal(calls, &wanted, replaced).await
 }
 
-/// Why the API server refuses the pod that would replace this one.
+/// Returns why the API server refuses the pod that would replace `replaced`.
 async fn find_pod_refusal(
     calls: &Calls,
     stateful_set: &StatefulSet,
@@ -60,23 +60,23 @@ async fn find_pod_refusal(
     let Err(error) = calls.create_dry_run(FieldManager::OPERATOR, &pod).await else { return Ok(None) };
     let why = error.message();
     match error.class() {
-        // Admission comes first, so the pod is admitted.
+        // The API server checks for an existing pod after admission, so the pod was admitted.
         ErrorClass::AlreadyExists => Ok(None),
-        // An older chart, or a Role that a user wrote, lacks this right. Changes must be possible nevertheless.
+        // An older chart or a custom Role may lack the right to create pods. That must not block changes.
         ErrorClass::Denied if why.contains(" cannot create resource ") => {
-            tracing::warn!(why, "cannot ask whether new pods are admitted");
+            tracing::warn!(why, "skipping the dry run of the new pod: the operator may not create pods");
             Ok(None)
         }
         ErrorClass::Denied if fits_without(&why, replaced) => Ok(None),
         ErrorClass::Denied if why.contains(" is forbidden: ") => Ok(Some(why)),
-        // Without its webhook, Kubernetes would not create the pod again.
+        // While the webhook is unreachable, Kubernetes could not create a deleted pod again.
         ErrorClass::Unknown if why.contains("failed calling webhook") => Ok(Some(why)),
         _ if is_about_the_object(&error) => Ok(Some(why)),
         _ => Err(error),
     }
 }
 
-/// The pod that the StatefulSet controller would make in place of this one.
+/// The pod that the StatefulSet controller would create in place of `replaced`.
 fn replacement(stateful_set: &StatefulSet, replaced: &Pod) -> Option<Pod> {
     let name = replaced.metadata.name.clone()?;
     let template = stateful_set.spec.template.clone();
@@ -101,20 +101,18 @@ fn hash_of(stateful_set: &StatefulSet) -> Option<&str> {
     template_hash(stateful_set.spec.template.metadata.as_ref())
 }
 
-/// Whether an error is about the object. An admission webhook answers 403, like the API server does when the
-/// operator lacks a right; only the text of the webhook tells them apart (`admission webhook "…" denied the
-/// request: …`).
+/// Whether an error means that the object itself was refused. Both an admission webhook and a missing right
+/// of the operator cause a 403, so only the message tells them apart
+/// (`admission webhook "…" denied the request: …`).
 fn is_about_the_object(error: &CallError) -> bool {
     match error.class() {
         ErrorClass::Invalid => true,
         ErrorClass::Denied => error.message().contains("denied"),
-        ErrorClass::Conflict | ErrorClass::AlreadyExists | ErrorClass::NotFound | ErrorClass::Unknown => {
-            false
-        }
+        _ => false,
     }
 }
 
-/// Takes over the size of the existing claim template, because the API server refuses every change of it (K13).
+/// Copies the size from the existing claim template, because the API server refuses to change it (K13).
 fn keep_claim_size(wanted: &mut StatefulSet, existing: &StatefulSet) {
     let present = existing.spec.volume_claim_templates.iter().flatten().next();
     let size = present.and_then(|claim| claim.spec.as_ref()?.resources.clone());

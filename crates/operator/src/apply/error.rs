@@ -1,7 +1,7 @@
-//! Why objects could not be written.
+//! The errors of the apply step.
 
 use api::{conditions::reasons, settings::SettingsError};
-use kubernetes::{CallError, ErrorClass};
+use kubernetes::{CallError, ErrorClass, Object};
 
 use crate::build::certificates::CertificateError;
 
@@ -22,52 +22,40 @@ pub enum ApplyError {
     Leaving { kind: String, name: String },
     #[error("cannot apply {kind} {name}")]
     Object { kind: String, name: String, source: CallError },
-    #[error("cannot create an EndpointSlice")]
-    Slice { source: CallError },
-    #[error("cannot remove the selector of pgwrite or pgread")]
-    Selector { source: CallError },
-    #[error("cannot list or delete NetworkPolicies")]
-    NetworkPolicy { source: CallError },
-    #[error("cannot delete a Service that was renamed")]
-    RenamedService { source: CallError },
-    #[error("cannot create the record (Lease)")]
-    Record { source: CallError },
+    #[error("cannot {action}")]
+    Request { action: &'static str, source: CallError },
     #[error("another record (Lease) appeared while one was being created")]
     RecordAppeared,
-    /// The version of the object that was read is gone.
+    /// The object was deleted after it was read.
     #[error("{kind} {name} was deleted before it could be written")]
     Gone { kind: String, name: String },
     #[error("cannot render the members' settings")]
     Settings(#[source] SettingsError),
-    /// The API server answers 403 where the storage class does not allow growth.
+    /// The API server answers 403 if the storage class does not allow volume expansion.
     #[error(
         "storage.size: volume claim {claim} cannot grow; allow it in its storage class (allowVolumeExpansion: true)"
     )]
     Grow { claim: String, source: CallError },
-    #[error("cannot delete the volume claim of a member that is cloned anew")]
-    Claim { source: CallError },
-    #[error("cannot replace the StatefulSet to change its claim template")]
-    ClaimTemplate { source: CallError },
-    #[error("cannot delete a pod")]
-    DeletePod { source: CallError },
 }
 
 impl ApplyError {
-    /// The request that failed, if one did.
+    /// An argument for `map_err`. `action` completes the message "cannot …".
+    pub(super) fn failed_to(action: &'static str) -> impl FnOnce(CallError) -> Self {
+        move |source| Self::Request { action, source }
+    }
+
+    pub(super) fn object<K: Object>(name: &str, source: CallError) -> Self {
+        Self::Object { kind: K::kind(&()).into_owned(), name: name.to_owned(), source }
+    }
+
+    /// The error of the underlying API request, if there is one.
     pub fn call(&self) -> Option<&CallError> {
         match self {
             Self::StaleSlice { source }
             | Self::DryRun { source }
             | Self::Object { source, .. }
-            | Self::Slice { source }
-            | Self::Selector { source }
-            | Self::RenamedService { source }
-            | Self::NetworkPolicy { source }
-            | Self::Record { source }
-            | Self::Grow { source, .. }
-            | Self::Claim { source }
-            | Self::ClaimTemplate { source }
-            | Self::DeletePod { source } => Some(source),
+            | Self::Request { source, .. }
+            | Self::Grow { source, .. } => Some(source),
             Self::Certificates { .. }
             | Self::NameTaken { .. }
             | Self::Leaving { .. }
@@ -94,7 +82,7 @@ impl ApplyError {
         Some((reason, message))
     }
 
-    /// Whether another writer was faster, so that the next attempt can follow soon.
+    /// Whether the write lost a race with another writer, so that a quick retry is likely to succeed.
     pub fn is_conflict(&self) -> bool {
         match self {
             Self::Leaving { .. } | Self::Gone { .. } | Self::RecordAppeared => true,

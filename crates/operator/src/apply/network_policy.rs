@@ -1,7 +1,7 @@
 //! Writes or deletes the members' NetworkPolicy.
 //!
-//! What one NetworkPolicy allows, another cannot forbid. So the operator deletes its own as soon as one of
-//! the user's selects members; otherwise it would open what the user has closed.
+//! NetworkPolicies are additive: traffic is allowed if any policy allows it. So the operator deletes its own
+//! policy as soon as a user's policy selects members. Otherwise it would open ports that the user has closed.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,10 @@ use kube::{
 use kubernetes::{ErrorClass, delete::Deletion};
 
 use super::{applier::Applier, error::ApplyError};
-use crate::validate::cluster::ValidatedCluster;
+use crate::{
+    ownership::{has_cluster_label, is_owned_by},
+    validate::cluster::ValidatedCluster,
+};
 
 type Labels = BTreeMap<String, String>;
 
@@ -28,14 +31,14 @@ pub(super) async fn apply_or_delete(
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
-        // An older chart, or a Role that a user wrote, lacks this right. The operator manages all other
-        // objects nevertheless.
+        // An older chart or a custom Role may lack this right. The operator must still manage all other
+        // objects.
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");
             return Ok(());
         }
-        Err(source) => return Err(ApplyError::NetworkPolicy { source }),
+        Err(source) => return Err(ApplyError::Request { action: "list or delete NetworkPolicies", source }),
     };
     let (ours, others): (Vec<_>, Vec<_>) = there.into_iter().partition(|policy| is_ours(cluster, policy));
     let members = labels_of_members(stateful_set, pods);
@@ -45,18 +48,17 @@ pub(super) async fn apply_or_delete(
     }
     for policy in ours {
         let deleted = calls.delete(&policy, Deletion::SAME).await;
-        deleted.map_err(|source| ApplyError::NetworkPolicy { source })?;
+        deleted.map_err(ApplyError::failed_to("list or delete NetworkPolicies"))?;
     }
     Ok(())
 }
 
 fn is_ours(cluster: &ValidatedCluster, policy: &NetworkPolicy) -> bool {
-    let owned = policy.owner_references().iter().any(|owner| owner.uid == cluster.uid);
-    let labelled = policy.labels().get(labels::CLUSTER) == Some(&cluster.name);
-    policy.name_any() == names::network_policy(&cluster.name) && (owned || labelled)
+    policy.name_any() == names::network_policy(&cluster.name)
+        && (is_owned_by(policy, Some(&cluster.uid)) || has_cluster_label(policy, &cluster.name))
 }
 
-/// The labels of the existing pods, and those that the template gives to a new pod in either role.
+/// The labels of the existing pods, and the labels that a new pod would have in either role.
 fn labels_of_members(set: &StatefulSet, pods: &[Pod]) -> Vec<Labels> {
     let template = set.spec.template.metadata.as_ref();
     let made = template.and_then(|metadata| metadata.labels.clone()).unwrap_or_default();
@@ -73,7 +75,7 @@ fn labels_of_members(set: &StatefulSet, pods: &[Pod]) -> Vec<Labels> {
 fn isolates(policy: &NetworkPolicy, members: &[Labels]) -> bool {
     let Some(spec) = &policy.spec else { return false };
     let ingress = |types: &Vec<String>| types.is_empty() || types.iter().any(|it| it == "Ingress");
-    // A selector that cannot be parsed may select any pod.
+    // Assume that a selector that cannot be parsed selects the members.
     let selects = match Selector::try_from(spec.pod_selector.clone().unwrap_or_default()) {
         Ok(selector) => members.iter().any(|labels| selector.matches(labels)),
         Err(_) => true,

@@ -1,4 +1,4 @@
-//! Applies the objects of a volume repository.
+//! Applies the objects of a backup repository that is stored on a volume.
 
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -23,8 +23,7 @@ pub(super) async fn apply(
         calls.get::<StatefulSet>(&cluster.namespace, &name),
         calls.get::<PersistentVolumeClaim>(&cluster.namespace, claim),
     );
-    let (existing, claim) =
-        existing.map_err(|source| ApplyError::Object { kind: "StatefulSet".to_owned(), name, source })?;
+    let (existing, claim) = existing.map_err(|source| ApplyError::object::<StatefulSet>(&name, source))?;
     storage::apply_stateful_set(applier, cluster, existing.as_ref(), stateful_set).await?;
     match claim.filter(|claim| can_grow_to(claim, *size)) {
         Some(claim) => storage::grow_claim(calls, &claim, *size).await,

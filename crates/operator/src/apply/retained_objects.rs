@@ -1,15 +1,13 @@
 //! Patches objects that outlive their cluster and that the operator does not apply completely.
 //!
-//! Kubernetes creates volume claims and members write the record, so the operator adds its annotations by a patch.
-//! Secrets with passwords may be older than the cluster, because users create them first to choose a password.
+//! Kubernetes creates the volume claims and members write the record, so the operator only patches its
+//! annotations into them. A password Secret may exist before its cluster, because that is how users choose a
+//! password.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use kubernetes::{CallError, Calls, FieldManager, Object, bounded};
+use kube::ResourceExt as _;
+use kubernetes::{Calls, Object};
 use serde_json::{Value, json};
 
 use super::error::ApplyError;
@@ -20,6 +18,7 @@ use crate::{
     },
     dereference::objects::ObservedObjects,
     validate::cluster::ValidatedCluster,
+    writes,
 };
 
 /// Keeps Argo CD from deleting volumes and the record.
@@ -42,7 +41,7 @@ async fn add_annotations<K: Object>(calls: &Calls, object: &K) -> Result<(), App
     patch_metadata(calls, object, &json!({"uid": object.uid(), "annotations": wanted})).await
 }
 
-/// Gives the cluster's label to a Secret that a user has made for it, so that it counts as the cluster's own.
+/// Adds the cluster's label to password Secrets that a user created, so that the operator may write to them.
 pub(super) async fn adopt_secrets(
     calls: &Calls,
     cluster: &ValidatedCluster,
@@ -60,8 +59,8 @@ pub(super) async fn adopt_secrets(
     Ok(())
 }
 
-/// Whether a Secret has no owner and contains only a password for this user. Any other Secret may belong to an
-/// application, so its entries must not be overwritten.
+/// Whether a Secret has no owner and contains only a password for this user. Any other Secret may belong to
+/// an application, so its entries must not be overwritten.
 fn is_made_for(secret: &Secret, user: &str) -> bool {
     let belongs_to_nobody =
         secret.owner_references().is_empty() && !secret.labels().contains_key(labels::CLUSTER);
@@ -76,16 +75,8 @@ fn is_made_for(secret: &Secret, user: &str) -> bool {
 }
 
 async fn patch_metadata<K: Object>(calls: &Calls, object: &K, metadata: &Value) -> Result<(), ApplyError> {
-    let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
-    let api = Api::<K>::namespaced(calls.client().clone(), &object.namespace().unwrap_or_default());
-    let params = PatchParams {
-        field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-        ..PatchParams::default()
-    };
-    let patch = Patch::Merge(json!({"metadata": metadata}));
-    let patched: Result<_, CallError> =
-        bounded("patch metadata", calls.bound(), api.patch_metadata(&name, &params, &patch)).await;
-    patched.map(drop).map_err(|source| ApplyError::Object { kind, name, source })
+    let patched = writes::patch_metadata(calls, object, metadata).await;
+    patched.map_err(|source| ApplyError::object::<K>(&object.name_any(), source))
 }
 
 #[cfg(test)]

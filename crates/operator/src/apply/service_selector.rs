@@ -1,24 +1,23 @@
 //! Removes a selector from `pgwrite` and `pgread`, and the endpoints that Kubernetes made from it (K1).
 //!
-//! With a selector, Kubernetes leads clients to every pod that it matches, such as a standby or another
+//! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
 //! application. Server-side apply does not remove a field that another user added, and Kubernetes does not
-//! delete the endpoints when the selector is gone. The Endpoints are deleted before their EndpointSlices,
-//! because Kubernetes copies them there. EndpointSlices of the leading agent stay.
+//! delete the endpoints when the selector is gone. The Endpoints object is deleted first, because Kubernetes
+//! mirrors it into EndpointSlices. The EndpointSlices that the leader's agent writes are kept.
 
 use api::names::labels;
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
 };
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use kubernetes::{CallError, Calls, FieldManager, bounded, delete::Deletion};
+use kube::ResourceExt as _;
+use kubernetes::{CallError, Calls, delete::Deletion};
 use serde_json::json;
 
-/// Removes the selector of a Service and what Kubernetes made from it. True when there was anything to
-/// remove: then reconcile again soon, because Kubernetes may be about to write more.
+use crate::writes::merge_patch;
+
+/// Returns true if there was a selector or a foreign EndpointSlice to remove. The caller should then
+/// reconcile again soon, because Kubernetes may be about to write more endpoints.
 pub(super) async fn remove_selector(
     calls: &Calls,
     namespace: &str,
@@ -33,12 +32,7 @@ pub(super) async fn remove_selector(
             "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
             "spec": {"selector": null},
         });
-        let params = PatchParams {
-            field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-            ..PatchParams::default()
-        };
-        let api = Api::<Service>::namespaced(calls.client().clone(), namespace);
-        bounded("remove selector", calls.bound(), api.patch(&name, &params, &Patch::Merge(&patch))).await?;
+        merge_patch(calls, "remove selector", service, &patch).await?;
     }
     let of_service = format!("{}={name}", labels::SLICE_SERVICE);
     let mut foreign_slices = calls.list::<EndpointSlice>(namespace, &of_service).await?;

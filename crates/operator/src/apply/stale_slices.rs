@@ -1,5 +1,5 @@
-//! Finds EndpointSlices that lead to a pod that is gone (K3). Kubernetes reuses pod addresses, so clients
-//! would send their credentials to a foreign pod.
+//! Detects EndpointSlices that point to a pod that is gone (K3). Kubernetes reuses pod addresses, so clients
+//! could send their credentials to an unrelated pod.
 
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{endpoint_slices::SliceState, pods::PodFacts};

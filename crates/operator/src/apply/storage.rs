@@ -1,51 +1,43 @@
-//! Applies a StatefulSet, whose claim template cannot change, and grows its claims (K13).
+//! Applies a StatefulSet and grows its claims. Kubernetes does not allow changing a claim template (K13).
 
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
-use kube::{
-    Api, ResourceExt as _,
-    api::{Patch, PatchParams},
-};
-use kubernetes::{Calls, FieldManager, bounded, delete::Deletion};
+use kube::ResourceExt as _;
+use kubernetes::{Calls, delete::Deletion};
 
 use super::{applier::Applier, error::ApplyError};
-use crate::validate::cluster::ValidatedCluster;
+use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// Returns false if the StatefulSet had to be deleted instead. Its pods stay, and the next reconciliation creates it.
+/// If the claim template has changed, this deletes the StatefulSet instead and returns false. The pods keep
+/// running, and the next reconciliation creates the StatefulSet again.
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,
     existing: Option<&StatefulSet>,
     wanted: &StatefulSet,
 ) -> Result<bool, ApplyError> {
-    let own = existing.filter(|it| it.owner_references().iter().any(|owner| owner.uid == cluster.uid));
+    let own = existing.filter(|set| is_owned_by(*set, Some(&cluster.uid)));
     if let Some(outdated) = own.filter(|own| claim_template_differs(own, wanted)) {
         let deletion = applier.calls().delete(outdated, Deletion::ORPHAN).await;
-        return deletion.map(|_| false).map_err(|source| ApplyError::ClaimTemplate { source });
+        return deletion
+            .map(|_| false)
+            .map_err(ApplyError::failed_to("replace the StatefulSet to change its claim template"));
     }
     applier.apply(cluster, wanted).await.map(|_| true)
 }
 
-/// Requests this size for a claim. The API server refuses that if the storage class does not allow growth.
 pub(super) async fn grow_claim(
     calls: &Calls,
     claim: &PersistentVolumeClaim,
     size: api::Size,
 ) -> Result<(), ApplyError> {
-    let patch = Patch::Merge(serde_json::json!({
+    let patch = serde_json::json!({
         "metadata": {"uid": claim.metadata.uid},
         "spec": {"resources": {"requests": {"storage": size.to_quantity()}}},
-    }));
-    let api = Api::<PersistentVolumeClaim>::namespaced(
-        calls.client().clone(),
-        &claim.namespace().unwrap_or_default(),
-    );
-    let (name, params) = (claim.name_any(), PatchParams::apply(FieldManager::OPERATOR.as_str()));
-    let grown = bounded("grow claim", calls.bound(), api.patch(&name, &params, &patch)).await;
-    grown.map(drop).map_err(|source| ApplyError::Grow { claim: name, source })
+    });
+    let grown = merge_patch(calls, "grow claim", claim, &patch).await;
+    grown.map_err(|source| ApplyError::Grow { claim: claim.name_any(), source })
 }
 
-/// Whether the claim templates of two `StatefulSet`s differ. Only a new StatefulSet can change its claim
-/// template (K13).
 fn claim_template_differs(existing: &StatefulSet, wanted: &StatefulSet) -> bool {
     let claim = |set: &StatefulSet| {
         let claim = set.spec.volume_claim_templates.as_ref()?.first()?.spec.clone()?;

@@ -1,5 +1,4 @@
-//! The controller of backups. PostgresBackups and the status of the cluster wake it; its queue has one entry for
-//! each cluster.
+//! The controller for backups. It watches PostgresBackups and PostgresClusters, and queues work by cluster.
 
 use std::sync::Arc;
 

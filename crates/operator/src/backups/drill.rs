@@ -1,18 +1,16 @@
-//! Restore drills: restores a cluster's backups into a temporary cluster, and deletes that once the result is known.
+//! Runs restore drills. A drill restores a cluster's backups into a temporary cluster, which is deleted once
+//! the result is known.
 //!
-//! The state of a drill is in the status of the original cluster. Each step writes it before changing anything, so that
-//! another operator can continue at any point. The members of the temporary cluster restore and check the data.
+//! The state of a drill is stored in the status of the original cluster. Each step writes the state before it
+//! changes anything else, so that another operator process can continue at any point. The restore and the
+//! checks of the data run in the temporary cluster's member.
 
 mod plan;
 mod temporary;
 
 use std::time::Duration;
 
-use api::{
-    PostgresCluster, RestoreDrillStatus,
-    conditions::reasons,
-    names::{self, labels},
-};
+use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -22,12 +20,11 @@ use kube::ResourceExt as _;
 use kubernetes::{CallError, ErrorClass, FieldManager, delete::Deletion, events::Severity};
 use serde_json::json;
 
-use self::plan::{Next, State};
-use super::reconcile::{BackupsContext, create_object};
-use crate::dereference::choices::Choices;
+use self::plan::{DrillState, DrillStep};
+use super::reconcile::BackupsContext;
+use crate::{dereference::choices::Choices, ownership::cluster_selector, writes};
 
-/// How often a running drill is checked.
-const LOOK: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Advances the drill of a cluster by one step. Returns the time until the next step, if one is scheduled.
 pub(super) async fn continue_drill(
@@ -44,48 +41,48 @@ pub(super) async fn continue_drill(
     let there = context.calls.get::<PostgresCluster>(&namespace, &name).await?;
     let temporary = there.as_ref().filter(|there| temporary::belongs_to(there, cluster));
     match plan::next(cluster, temporary.is_some(), Timestamp::now()) {
-        Next::Wait(next) => Ok(next),
-        Next::Forget => {
-            write(context, cluster, None).await?;
-            Ok(None)
-        }
-        Next::Begin(status) => {
-            write(context, cluster, Some(&status)).await?;
+        DrillStep::Wait(next) => Ok(next),
+        DrillStep::Forget => write_drill_status(context, cluster, None).await.map(|()| None),
+        DrillStep::Begin(status) => {
+            write_drill_status(context, cluster, Some(&status)).await?;
             Ok(Some(Duration::ZERO))
         }
-        Next::CleanUp => {
+        DrillStep::CleanUp => {
             if let Some(temporary) = temporary.filter(|it| it.metadata.deletion_timestamp.is_none()) {
                 context.calls.delete(temporary, Deletion::SAME).await?;
             }
-            Ok(Some(LOOK))
+            Ok(Some(POLL_INTERVAL))
         }
-        Next::GoOn(running) => {
+        DrillStep::Continue(running) => {
             let state = match (temporary, &there) {
                 (Some(temporary), _) => {
                     let pod = context.calls.get::<Pod>(&namespace, &names::pod(&name, 0)).await?;
                     plan::state_of(temporary, pod.as_ref())
                 }
-                (None, Some(_)) => State::hindered(format!(
+                (None, Some(_)) => DrillState::blocked(format!(
                     "the drill needs the name {name}, and there is a PostgresCluster of that name already: delete or rename it"
                 )),
-                (None, None) => begin(context, cluster, &name).await?,
+                (None, None) => create_temporary(context, cluster, &name).await?,
             };
             let status = plan::advance(before.unwrap_or_default(), &running, state, Timestamp::now());
-            write(context, cluster, Some(&status)).await?;
-            report(context, cluster, &status).await;
-            Ok(Some(if status.running.is_some() { LOOK } else { Duration::ZERO }))
+            write_drill_status(context, cluster, Some(&status)).await?;
+            report_result(context, cluster, &status).await;
+            Ok(Some(if status.running.is_some() { POLL_INTERVAL } else { Duration::ZERO }))
         }
     }
 }
 
-/// Creates the temporary cluster, unless volumes or the Lease of a former cluster of that name exist: the drill would
-/// adopt that data and delete it in the end.
-async fn begin(context: &BackupsContext, cluster: &PostgresCluster, name: &str) -> Result<State, CallError> {
+/// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease. The drill
+/// would adopt that data and delete it in the end.
+async fn create_temporary(
+    context: &BackupsContext,
+    cluster: &PostgresCluster,
+    name: &str,
+) -> Result<DrillState, CallError> {
     let (calls, namespace) = (&context.calls, cluster.namespace().unwrap_or_default());
-    let claims =
-        calls.list::<PersistentVolumeClaim>(&namespace, &format!("{}={name}", labels::CLUSTER)).await?;
+    let claims = calls.list::<PersistentVolumeClaim>(&namespace, &cluster_selector(name)).await?;
     if !claims.is_empty() || calls.get::<Lease>(&namespace, &names::lease(name)).await?.is_some() {
-        return Ok(State::hindered(format!(
+        return Ok(DrillState::blocked(format!(
             "volumes or the Lease of a former PostgresCluster {name} are left, which a drill must not touch: delete them, or create that cluster again"
         )));
     }
@@ -93,22 +90,22 @@ async fn begin(context: &BackupsContext, cluster: &PostgresCluster, name: &str) 
     let choices = calls.get::<ConfigMap>(&namespace, &choices).await?;
     let choices = choices.as_ref().and_then(Choices::from_config_map);
     let Some(temporary) = choices.and_then(|choices| temporary::build(cluster, &choices)) else {
-        return Ok(State::hindered("the cluster has not reported its backups yet".to_owned()));
+        return Ok(DrillState::blocked("the cluster has not reported its backups yet".to_owned()));
     };
-    match create_object(calls, &temporary).await {
-        Ok(_) => Ok(State::Works),
+    match writes::create(calls, &temporary).await {
+        Ok(_) => Ok(DrillState::Running),
         // The next reconciliation checks who owns the existing cluster.
-        Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(State::Works),
+        Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(DrillState::Running),
         Err(error) if matches!(error.class(), ErrorClass::Denied | ErrorClass::Invalid) => {
             let error = telemetry::report(&error);
-            Ok(State::hindered(format!("Kubernetes refuses the temporary cluster: {error}")))
+            Ok(DrillState::blocked(format!("Kubernetes refuses the temporary cluster: {error}")))
         }
         Err(error) => Err(error),
     }
 }
 
-/// Writes the state of drills, if it differs from the cluster's status.
-async fn write(
+/// Writes `status.restoreDrill` if it has changed.
+async fn write_drill_status(
     context: &BackupsContext,
     cluster: &PostgresCluster,
     status: Option<&RestoreDrillStatus>,
@@ -121,7 +118,7 @@ async fn write(
 }
 
 /// Reports the result of a drill in an Event, the log and the metrics.
-async fn report(context: &BackupsContext, cluster: &PostgresCluster, status: &RestoreDrillStatus) {
+async fn report_result(context: &BackupsContext, cluster: &PostgresCluster, status: &RestoreDrillStatus) {
     let Some(last) = status.last.as_ref().filter(|_| status.running.is_none()) else { return };
     context.metrics.count_restore_drill(last.passed);
     let (namespace, name) = (cluster.namespace(), cluster.name_any());

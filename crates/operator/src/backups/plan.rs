@@ -12,30 +12,30 @@ use api::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
 
-use crate::validate::cluster::owner_reference;
+use crate::ownership::owner_reference;
 
-/// The maximum number of requests that the leader of a cluster gets at a time.
-const MOST_REQUESTS: usize = 32;
+/// The maximum number of requests that are forwarded to the leader at a time.
+const MAX_REQUESTS: usize = 32;
 
-/// The maximum length of a message in the schema, in characters.
-const MESSAGE: usize = 1024;
+/// The schema's limit for `status.message`.
+const MAX_MESSAGE_CHARS: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct BackupPlan {
     /// The backups that the leader should make.
     pub(super) requests: Vec<BackupRequest>,
     /// Objects whose status must change, each with its new status.
     pub(super) statuses: Vec<(PostgresBackup, PostgresBackupStatus)>,
-    /// Objects to create for backups that have none.
+    /// Objects to create for stored backups that have no PostgresBackup yet.
     pub(super) missing: Vec<PostgresBackup>,
     /// Objects that the operator created for backups that no longer exist.
     pub(super) outdated: Vec<PostgresBackup>,
 }
 
 /// Compares the PostgresBackups of a cluster with what its leader reports.
-pub(super) fn make_plan(cluster: &PostgresCluster, objects: Vec<PostgresBackup>) -> Plan {
+pub(super) fn make_plan(cluster: &PostgresCluster, objects: Vec<PostgresBackup>) -> BackupPlan {
     let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
-    let mut plan = Plan::default();
+    let mut plan = BackupPlan::default();
     let mut shown = BTreeSet::new();
     for object in objects {
         if object.metadata.deletion_timestamp.is_some() {
@@ -56,20 +56,16 @@ pub(super) fn make_plan(cluster: &PostgresCluster, objects: Vec<PostgresBackup>)
                     completed(report, backup)
                 }
             },
-            None => of_request(&object, report, repository.as_ref().err()),
+            None => request_status(&object, report, repository.as_ref().err()),
         };
         shown.extend(wanted.repository.clone().zip(wanted.backup.as_ref().map(|backup| backup.name.clone())));
         let is_open = object.spec.existing.is_none() && !wanted.phase.is_some_and(BackupPhase::is_final);
         if let Ok(repository) = repository
             && is_open
-            && plan.requests.len() < MOST_REQUESTS
+            && plan.requests.len() < MAX_REQUESTS
         {
-            let uid = object.uid().unwrap_or_default();
-            plan.requests.push(BackupRequest {
-                uid,
-                repository: repository.to_owned(),
-                kind: object.spec.kind,
-            });
+            let (uid, kind) = (object.uid().unwrap_or_default(), object.spec.kind);
+            plan.requests.push(BackupRequest { uid, repository: repository.to_owned(), kind });
         }
         if object.status.as_ref() != Some(&wanted) {
             plan.statuses.push((object, wanted));
@@ -79,13 +75,14 @@ pub(super) fn make_plan(cluster: &PostgresCluster, objects: Vec<PostgresBackup>)
     for report in written.filter_map(|repository| status?.repository(&repository.name)) {
         let stored = report.backups.iter().flatten();
         let missing = stored.filter(|backup| !shown.contains(&(report.name.clone(), backup.name.clone())));
-        plan.missing.extend(missing.map(|backup| show(cluster, report, backup)));
+        plan.missing.extend(missing.map(|backup| object_for(cluster, report, backup)));
     }
     plan
 }
 
-/// The status of an object that asks for a backup. `obstacle` says why the cluster has no repository for it.
-fn of_request(
+/// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster has no
+/// repository for it.
+fn request_status(
     object: &PostgresBackup,
     status: Option<&RepositoryStatus>,
     obstacle: Option<&String>,
@@ -97,7 +94,7 @@ fn of_request(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // A list of the maximum length may lack older backups.
+    // The leader truncates its list, so a list of the maximum length may lack older backups.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -113,20 +110,20 @@ fn of_request(
         Some(phase) if phase.is_final() => return before,
         _ => {}
     }
-    let says = |phase, message: Option<String>, percent| PostgresBackupStatus {
+    let status_with = |phase, message: Option<String>, percent| PostgresBackupStatus {
         phase: Some(phase),
-        message: message.map(|message| message.chars().take(MESSAGE).collect()),
+        message: message.map(|message| message.chars().take(MAX_MESSAGE_CHARS).collect()),
         percent,
         ..PostgresBackupStatus::default()
     };
     if let Some(failed) = status.and_then(|status| status.failed.iter().find(|failed| failed.request == uid))
     {
         let message = format!("create another PostgresBackup when this is corrected: {}", failed.error);
-        return says(BackupPhase::Failed, Some(message), None);
+        return status_with(BackupPhase::Failed, Some(message), None);
     }
     let running = status.and_then(|status| status.running.as_ref());
     if let Some(running) = running.filter(|running| running.request.as_ref() == Some(&uid)) {
-        return says(BackupPhase::Running, None, running.percent);
+        return status_with(BackupPhase::Running, None, running.percent);
     }
     let message =
         obstacle.cloned().unwrap_or_else(|| match status.and_then(|status| status.problem.as_ref()) {
@@ -134,7 +131,7 @@ fn of_request(
             None if running.is_some() => "it begins when the running backup is complete".to_owned(),
             None => "it begins as soon as the cluster has a leader and no other backup runs".to_owned(),
         });
-    says(BackupPhase::Pending, Some(message), None)
+    status_with(BackupPhase::Pending, Some(message), None)
 }
 
 /// The name of the repository that an object belongs to, or why there is none.
@@ -150,7 +147,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // A complete backup stays where it is when another repository becomes the first one.
+    // Prefer the repository in the status to the default one, so that a completed backup keeps its repository
+    // when the user reorders the list.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();
@@ -173,9 +171,13 @@ fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBa
     }
 }
 
-/// Builds the object for a backup that no PostgresBackup requested. The cluster owns it, so Kubernetes deletes it with
-/// the cluster, and tools that prune unknown objects leave it alone.
-fn show(cluster: &PostgresCluster, repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBackup {
+/// Builds the object for a backup that no PostgresBackup requested. The cluster owns it, so Kubernetes
+/// deletes it with the cluster, and tools that prune unknown objects leave it alone.
+fn object_for(
+    cluster: &PostgresCluster,
+    repository: &RepositoryStatus,
+    backup: &StoredBackup,
+) -> PostgresBackup {
     let name = cluster.name_any();
     let spec = PostgresBackupSpec {
         cluster: BackedUpCluster { name: name.clone() },
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_backup_is_shown_once_and_none_that_is_gone() {
+    fn exactly_the_stored_backups_have_one_object_each() {
         let backups =
             [stored("20261220-010000F", None), stored("20261220-010000F_20261224-010000I", Some("now"))];
         let cluster = cluster(&json!({"backups": backups}));
@@ -247,7 +249,7 @@ mod tests {
         assert_eq!(
             names(&plan.missing),
             ["pg-20261220-010000f"],
-            "the other one is shown by whoever asked for it"
+            "the requested backup has an object already"
         );
         assert_eq!(plan.statuses[0].1.phase, Some(BackupPhase::Completed));
         assert_eq!(plan.requests, []);
@@ -258,15 +260,15 @@ mod tests {
         let again = make_plan(&cluster, [plan.missing, vec![plan.statuses[0].0.clone()]].concat());
         assert_eq!((again.missing.len(), again.statuses.len()), (0, 1));
         let plan = make_plan(&self::cluster(&json!({})), vec![gone]);
-        assert_eq!((plan.outdated.len(), plan.missing.len()), (0, 0), "a new leader has not looked yet");
+        assert_eq!((plan.outdated.len(), plan.missing.len()), (0, 0), "a new leader has not reported yet");
     }
 
     #[test]
     fn a_request_goes_to_the_leader_until_it_is_made_or_has_failed() {
         let plan = |status: Value, before: Value| {
             let plan = make_plan(&cluster(&status), vec![object("now", &json!({"type": "full"}), &before)]);
-            let says = plan.statuses.into_iter().next().map(|(_, status)| status).unwrap_or_default();
-            (plan.requests.len(), says.phase, says.message.unwrap_or_default())
+            let status_with = plan.statuses.into_iter().next().map(|(_, status)| status).unwrap_or_default();
+            (plan.requests.len(), status_with.phase, status_with.message.unwrap_or_default())
         };
         let (requests, phase, message) = plan(json!({"problem": "no bucket: create it"}), Value::Null);
         assert_eq!((requests, phase), (1, Some(BackupPhase::Pending)));
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_a_backup_from_being_made_is_told_and_not_passed_on() {
+    fn an_impossible_request_is_reported_and_not_forwarded() {
         let mut cluster = cluster(&json!({}));
         let other = object("now", &json!({"repository": "other"}), &Value::Null);
         let plan = make_plan(&cluster, vec![other]);

@@ -11,41 +11,36 @@ use api::{
     backups::{BackupPhase, PostgresBackupStatus},
     names,
 };
-use kube::{Api, ResourceExt as _, api::PostParams, core::PartialObjectMeta, runtime::controller::Action};
-use kubernetes::{
-    CallError, Calls, ErrorClass, FieldManager, Object, bounded, delete::Deletion, events::EventRecorder,
-};
+use kube::{ResourceExt as _, core::PartialObjectMeta, runtime::controller::Action};
+use kubernetes::{CallError, Calls, ErrorClass, FieldManager, delete::Deletion, events::EventRecorder};
 
 use super::{
     drill::continue_drill,
-    plan::{Plan, make_plan},
+    plan::{BackupPlan, make_plan},
 };
-use crate::{backoff::Backoff, metrics::Metrics, settings_entry};
+use crate::{backoff::Backoff, metrics::Metrics, settings_entry, writes};
 
-/// Bound of one reconciliation.
-const BOUND: Duration = Duration::from_secs(120);
-/// Time to the next reconciliation while the members' settings do not exist yet.
-const SOON: Duration = Duration::from_secs(5);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Applies while the ConfigMap with the members' settings does not exist yet.
+const SETTINGS_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot show or pass on backups")]
+    #[error("an API request for backups failed")]
     Call(#[from] CallError),
-    #[error("not done within {BOUND:?}")]
+    #[error("the reconciliation timed out after {RECONCILE_TIMEOUT:?}")]
     Timeout,
 }
 
-/// Namespace and name of a cluster.
 pub(super) type ClusterKey = (String, String);
 
-/// What all reconciliations of backups share.
 pub struct BackupsContext {
     pub(super) calls: Calls,
     pub(super) events: EventRecorder,
     pub(super) metrics: Metrics,
     pub(super) backoff: Backoff,
-    /// Clusters without backups and PostgresBackups, each with its last reconciled generation. They are skipped until
-    /// the generation changes or a PostgresBackup appears.
+    /// The last reconciled generation of each cluster that has neither `spec.backup` nor PostgresBackups.
+    /// Such a cluster is skipped until its generation changes or a PostgresBackup appears.
     idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
 }
 
@@ -59,7 +54,7 @@ impl BackupsContext {
     }
 }
 
-/// Reconciles the backups of the cluster that a watch event names. The controller calls this.
+/// The controller's entry point. Skips idle clusters and applies the timeout.
 pub(super) async fn reconcile(
     cluster: Arc<PartialObjectMeta<PostgresCluster>>,
     context: Arc<BackupsContext>,
@@ -69,10 +64,11 @@ pub(super) async fn reconcile(
     if context.idle().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
-    // Insert the entry before reading anything, so that a PostgresBackup that appears meanwhile removes it again.
+    // Insert the entry before reading anything, so that a PostgresBackup that appears meanwhile removes it
+    // again.
     context.idle().insert(key.clone(), generation);
     let reconciliation = Box::pin(reconcile_backups(&context, &key.0, &key.1));
-    let result = tokio::time::timeout(BOUND, reconciliation).await.unwrap_or(Err(Error::Timeout));
+    let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
     if !matches!(result, Ok(None)) {
         context.idle().remove(&key);
     }
@@ -81,7 +77,8 @@ pub(super) async fn reconcile(
     Ok(action.unwrap_or_else(Action::await_change))
 }
 
-/// Reconciles all PostgresBackups of one cluster. `None` when it has no backups and nobody asks for any.
+/// Reconciles all PostgresBackups of one cluster. Returns `None` if the cluster is idle: it makes no backups
+/// and has no PostgresBackups.
 pub async fn reconcile_backups(
     context: &BackupsContext,
     namespace: &str,
@@ -104,7 +101,7 @@ pub async fn reconcile_backups(
     if cluster.metadata.deletion_timestamp.is_some() || cluster.spec.paused {
         return Ok(Some(Action::await_change()));
     }
-    let Plan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
+    let BackupPlan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
     // Write statuses first, because the leader forgets a failure as soon as the request is withdrawn.
     for (object, status) in &statuses {
@@ -118,11 +115,15 @@ pub async fn reconcile_backups(
         create(calls, object).await?;
     }
     let next = continue_drill(context, &cluster).await?;
-    let next = if published { next } else { Some(next.map_or(SOON, |next| next.min(SOON))) };
+    let next = if published {
+        next
+    } else {
+        Some(next.map_or(SETTINGS_RETRY_INTERVAL, |next| next.min(SETTINGS_RETRY_INTERVAL)))
+    };
     Ok(Some(next.map_or_else(Action::await_change, Action::requeue)))
 }
 
-/// Reports in requests that their cluster does not exist.
+/// Writes into the status of each open request that its cluster does not exist.
 async fn report_missing_cluster(
     calls: &Calls,
     objects: &[PostgresBackup],
@@ -147,21 +148,11 @@ async fn report_missing_cluster(
     Ok(())
 }
 
-/// Creates an object that must not be there yet.
-pub(super) async fn create_object<K: Object>(calls: &Calls, object: &K) -> Result<K, CallError> {
-    let namespace = object.namespace().unwrap_or_default();
-    let api = Api::<K>::namespaced(calls.client().clone(), &namespace);
-    let params = PostParams {
-        field_manager: Some(FieldManager::OPERATOR.as_str().to_owned()),
-        ..PostParams::default()
-    };
-    bounded("create", calls.bound(), api.create(&params, object)).await
-}
-
-/// Creates the object and its status. An existing object of that name stays, because it may be a user's request.
+/// Creates the object and writes its status. An existing object of that name is kept, because it may be a
+/// user's request.
 async fn create(calls: &Calls, object: &PostgresBackup) -> Result<(), CallError> {
-    match create_object(calls, object).await {
-        // The API server leaves out the status of a new object.
+    match writes::create(calls, object).await {
+        // The API server ignores the status in a create request.
         Ok(created) => write_status(calls, &created, &object.status.clone().unwrap_or_default()).await,
         Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(()),
         Err(error) => Err(error),
@@ -174,7 +165,7 @@ async fn write_status(
     status: &PostgresBackupStatus,
 ) -> Result<(), CallError> {
     match calls.apply_status(FieldManager::OPERATOR_STATUS, object, status).await {
-        // It was deleted meanwhile.
+        // The object was deleted meanwhile.
         Err(error) if error.class() == ErrorClass::NotFound => Ok(()),
         written => written.map(drop),
     }

@@ -1,30 +1,28 @@
-//! What `spec.backup` and `bootstrap.restore` add to the objects of a cluster; nothing to those without them.
+//! Builds the parts of a cluster's objects that only `spec.backup` and `bootstrap.restore` need.
 //!
-//! The Secret with the generated key is written once and belongs to nobody: whoever deletes a cluster, with whatever policy, must
-//! still be able to read its backups.
+//! The Secret with the generated encryption key is written once and has no owner, because the backups must
+//! stay readable after the cluster is deleted, under any deletion policy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::{
     Backup,
     backup_keys::PASSPHRASE,
     names::{self, paths},
 };
-use k8s_openapi::{
-    ByteString,
-    api::{
-        core::v1::{Secret, VolumeMount},
-        rbac::v1::{PolicyRule, Role},
-    },
-};
+use k8s_openapi::api::{core::v1::Secret, rbac::v1::Role};
 
-use super::{metadata, secrets::random_password};
+use super::{
+    metadata, rbac,
+    secrets::{bytes, random_password},
+};
 use crate::validate::cluster::ValidatedCluster;
 
-/// What members are told: the same with the name of the generated Secret where the user names none.
+/// Returns `spec.backup` for the members' settings. Repositories without an `encryptionSecret` get the name
+/// of the generated Secret.
 pub fn settings(cluster: &ValidatedCluster) -> Option<Backup> {
     let mut backup = cluster.spec.backup.clone()?;
-    // The operator's.
+    // The operator runs the drills, so members do not need this field.
     backup.restore_drill = None;
     for repository in &mut backup.repositories {
         repository.encryption_secret.get_or_insert_with(|| names::backup_key_secret(&cluster.name));
@@ -32,11 +30,11 @@ pub fn settings(cluster: &ValidatedCluster) -> Option<Backup> {
     Some(backup)
 }
 
-/// The Secret with a new key; none if the user names one for each repository.
+/// Builds a Secret with a new encryption key, or `None` if the user names a key for every repository.
 pub fn key_secret(cluster: &ValidatedCluster) -> Option<Secret> {
     let backup = cluster.spec.backup.as_ref()?;
     backup.repositories.iter().find(|repository| repository.encryption_secret.is_none())?;
-    let data = BTreeMap::from([(PASSPHRASE.to_owned(), ByteString(random_password().into_bytes()))]);
+    let data = bytes([(PASSPHRASE, random_password())]);
     let metadata = metadata::retained(cluster, names::backup_key_secret(&cluster.name));
     let type_ = Some("Opaque".to_owned());
     Some(Secret { metadata, data: Some(data), immutable: Some(true), type_, ..Secret::default() })
@@ -55,33 +53,11 @@ pub fn allow_secrets(role: &mut Role, cluster: &ValidatedCluster) {
         })
         .flatten()
         .collect();
-    // A rule without names would mean every name.
-    if names.is_empty() {
-        return;
-    }
-    role.rules.get_or_insert_default().push(PolicyRule {
-        api_groups: Some(vec![String::new()]),
-        resources: Some(vec!["secrets".to_owned()]),
-        verbs: vec!["get".to_owned()],
-        resource_names: Some(names.into_iter().collect()),
-        ..PolicyRule::default()
-    });
+    rbac::allow_get(role, "secrets", names);
 }
 
 /// Options of `matriarch-agent install` for a pod with pgBackRest.
 pub fn install_options(cluster: &ValidatedCluster) -> Vec<String> {
     let options = ["--pgbackrest", paths::PGBACKREST, "--nsswitch", paths::NSSWITCH];
     if cluster.spec.backup.is_some() { options.map(str::to_owned).to_vec() } else { Vec::new() }
-}
-
-/// Puts the generated `nsswitch.conf`, which is in this volume, where the C library reads it.
-pub fn mounts(cluster: &ValidatedCluster, etc: &str) -> Option<VolumeMount> {
-    cluster.spec.backup.as_ref()?;
-    Some(VolumeMount {
-        name: etc.to_owned(),
-        mount_path: "/etc/nsswitch.conf".to_owned(),
-        sub_path: Some("nsswitch.conf".to_owned()),
-        read_only: Some(true),
-        ..VolumeMount::default()
-    })
 }

@@ -1,8 +1,9 @@
 //! The cluster's certificate authority and the certificates that it signs.
 //!
-//! A certificate is made anew when it is missing, damaged or for other names, does not fit its key, was
-//! signed by another authority, or has lived two thirds of its life. Members load a new one without a restart
-//! (K10). The authority's key is in a Secret that members cannot read; [`rotation`] replaces the authority.
+//! A certificate is reissued if it is missing or damaged, has other names, does not match its key, was signed
+//! by another authority, or has reached two thirds of its lifetime. Members load a new certificate without a
+//! restart (K10). The authority's key is in a Secret that members cannot read. [`rotation`] replaces the
+//! authority.
 
 use std::collections::BTreeSet;
 
@@ -23,10 +24,10 @@ pub mod rotation;
 pub use error::CertificateError;
 use rotation::{Acknowledgements, CURRENT, NEXT, PUBLISHED_AT, ROTATED_FOR, RotationProgress};
 
-/// The annotation with a digest of the names in a certificate and of its authority.
+/// This annotation holds a digest of a certificate's names and of the authority that signed it.
 const MADE_FOR: &str = "matriarch.dev/made-for";
 
-/// The Secrets as they should be. [`CertificateSecrets`] explains them.
+/// The desired Secrets. [`CertificateSecrets`] describes each of them.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     pub authority: Secret,
@@ -38,7 +39,7 @@ pub struct Certificates {
     pub rotation: RotationProgress,
 }
 
-/// Keeps good certificates and makes the others anew. `members` has the digest of the certificates that each
+/// Keeps valid certificates and reissues the rest. `members` has the digest of the certificates that each
 /// member uses.
 pub fn build(
     cluster: &ValidatedCluster,
@@ -69,7 +70,7 @@ pub fn build(
     })
 }
 
-/// The leaves with the names of their Secrets: server, client, peer.
+/// The leaf certificates with the names of their Secrets, in the order server, client, peer.
 fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     let (write, read) = (cluster.write_service(), cluster.read_service());
     let mut server_names = pki::names::server_names(&cluster.name, &cluster.namespace, &[&write, &read]);
@@ -85,8 +86,8 @@ fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     ]
 }
 
-/// The authority's Secret. Its resourceVersion is a precondition, so that two overlapping operators neither
-/// create two successors nor overwrite each other's.
+/// Builds the authority's Secret. Its resourceVersion is a precondition of the write, so that two operator
+/// processes that overlap cannot overwrite each other's new authority.
 fn authority_secret(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
@@ -112,7 +113,7 @@ fn authority_secret(
     Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() }
 }
 
-/// The authority that signs, and all that are trusted.
+/// The authority that signs new certificates, and the fingerprints of all trusted authorities.
 struct Signing<'a> {
     authority: &'a Authority,
     trusted_by_all: bool,
@@ -131,24 +132,25 @@ fn leaf_secret(
     let made_by = |by: Fingerprint| made_for(leaf, by);
     let current = signing.authority.fingerprint();
     let kept = there.and_then(|secret| {
-        let said = secret.metadata.annotations.as_ref()?.get(MADE_FOR)?;
+        let stamp = secret.metadata.annotations.as_ref()?.get(MADE_FOR)?;
         let (certificate, key) = (text(secret, "tls.crt")?, text(secret, "tls.key")?);
         pki::keys_match(&certificate, &key).ok()?;
-        let by_current = *said == made_by(current) && !needs_renewal(&certificate, now);
-        // While some members do not trust a new authority, a certificate of an old one that all trust is kept.
+        let by_current = *stamp == made_by(current) && !needs_renewal(&certificate, now);
+        // Until every member trusts the new authority, keep an unexpired certificate from an older trusted
+        // one.
         let waits = !signing.trusted_by_all
-            && signing.trusted.iter().any(|by| *by != current && *said == made_by(*by))
+            && signing.trusted.iter().any(|by| *by != current && *stamp == made_by(*by))
             && pki::validity(&certificate).is_ok_and(|validity| now < validity.not_after);
-        (by_current || waits).then(|| (certificate, key, said.clone()))
+        (by_current || waits).then(|| (certificate, key, stamp.clone()))
     });
-    let (certificate, key, said) = if let Some(kept) = kept {
+    let (certificate, key, stamp) = if let Some(kept) = kept {
         kept
     } else {
         let issued = signing.authority.issue(leaf, now).map_err(CertificateError::Authority)?;
         (issued.certificate_pem().to_owned(), issued.key_pem().to_owned(), made_by(current))
     };
     let mut metadata = metadata::owned(cluster, name);
-    metadata.annotations = Some([(MADE_FOR.to_owned(), said)].into());
+    metadata.annotations = Some([(MADE_FOR.to_owned(), stamp)].into());
     Ok(Secret {
         metadata,
         type_: Some("kubernetes.io/tls".to_owned()),
@@ -157,15 +159,15 @@ fn leaf_secret(
     })
 }
 
-/// The authorities, out of `of`, that may have signed a certificate: all of them, if the annotation does not
-/// say which.
+/// Returns the authorities in `of` that may have signed a certificate. If the annotation matches none of
+/// them, any of them may have.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
-        // The certificate is the user's.
+        // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.
         return BTreeSet::new();
     }
-    let said = secret.and_then(|secret| secret.metadata.annotations.as_ref()?.get(MADE_FOR));
-    let by: BTreeSet<_> = of.iter().copied().filter(|by| said == Some(&made_for(leaf, *by))).collect();
+    let stamp = secret.and_then(|secret| secret.metadata.annotations.as_ref()?.get(MADE_FOR));
+    let by: BTreeSet<_> = of.iter().copied().filter(|by| stamp == Some(&made_for(leaf, *by))).collect();
     if by.is_empty() { of.clone() } else { by }
 }
 

@@ -1,4 +1,4 @@
-//! The ConfigMap with the settings that members follow, and the one with the operator's pod templates and choices.
+//! Builds two ConfigMaps: the members' settings, and the operator's own pod templates and choices.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,21 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::{backup, metadata, plan::actions::MemberInstructions};
 use crate::validate::cluster::ValidatedCluster;
 
-/// The settings that members follow. `families` are the IP families of the Services.
+/// Builds the settings that the members' agents read. `families` are the IP families of the Services.
 pub fn member_settings(
     cluster: &ValidatedCluster,
     instructions: &MemberInstructions,
     families: &[String],
 ) -> MemberSettings {
     let spec = &cluster.spec;
-    let priority = |pod: &str| spec.failover.priorities.get(pod).copied().unwrap_or_default();
+    let member_plan = |pod: &String| MemberPlan {
+        pool: names::DEFAULT_POOL.to_owned(),
+        electable: !instructions.unelectable.contains(pod),
+        serves_reads: true,
+        priority: spec.failover.priorities.get(pod).copied().unwrap_or_default(),
+        zone: instructions.zones.get(pod).cloned(),
+        host: names::member_host(&cluster.name, &cluster.namespace, pod),
+    };
     MemberSettings {
         format: FORMAT,
         generation: cluster.generation,
@@ -32,21 +39,7 @@ pub fn member_settings(
             identity: cluster.identity.clone(),
         },
         version: cluster.choices.version,
-        members: instructions
-            .members
-            .iter()
-            .map(|pod| {
-                let plan = MemberPlan {
-                    pool: names::DEFAULT_POOL.to_owned(),
-                    electable: !instructions.unelectable.contains(pod),
-                    serves_reads: true,
-                    priority: priority(pod),
-                    zone: instructions.zones.get(pod).cloned(),
-                    host: names::member_host(&cluster.name, &cluster.namespace, pod),
-                };
-                (pod.clone(), plan)
-            })
-            .collect(),
+        members: instructions.members.iter().map(|pod| (pod.clone(), member_plan(pod))).collect(),
         handover_away: instructions.handover_away.clone(),
         restart: instructions.restart.clone(),
         postgres: PostgresSettings {
@@ -85,15 +78,12 @@ pub fn member_settings(
 
 /// The ConfigMap that members watch.
 pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result<ConfigMap, SettingsError> {
-    Ok(with_data(
-        cluster,
-        names::settings(&cluster.name),
-        [(names::SETTINGS_KEY.to_owned(), settings.to_json()?)].into(),
-    ))
+    let data = [(names::SETTINGS_KEY.to_owned(), settings.to_json()?)].into();
+    Ok(with_data(cluster, names::settings(&cluster.name), data))
 }
 
-/// Adds to the members' current settings that the operator is paused; `None` when they say so already.
-/// `there` holds those settings, since an edit of the spec must not reach members during the pause.
+/// Marks the members' current settings as paused, or returns `None` if they already are. This starts from the
+/// existing ConfigMap `there`, because edits of the spec must not reach members during the pause.
 pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<ConfigMap>, SettingsError> {
     let text = there.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
     let current = text.map(|text| MemberSettings::from_json(text)).transpose()?;
@@ -101,7 +91,7 @@ pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<Co
     settings(cluster, &current.paused()).map(Some)
 }
 
-/// The ConfigMap with the remembered pod templates (K12), which are `data`, and the operator's choices (K24).
+/// The ConfigMap with the remembered pod templates in `data` (K12) and the operator's choices (K24).
 pub fn templates(cluster: &ValidatedCluster, mut data: BTreeMap<String, String>) -> ConfigMap {
     data.extend(cluster.choices.to_data());
     with_data(cluster, names::last_good_template(&cluster.name), data)

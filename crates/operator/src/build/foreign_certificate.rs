@@ -1,7 +1,8 @@
 //! Copies the server certificate that `spec.tls` names into the Secret that members read.
 //!
-//! Standbys verify this certificate, too, so a bad one would stop replication. It is therefore checked first. While it
-//! is refused, the last good one stays, and shortly before that expires, the cluster's own authority takes over.
+//! Standbys verify this certificate, too, so a bad one would stop replication. The operator therefore checks
+//! it first and keeps the last good certificate while the new one is refused. Shortly before the last good
+//! one expires, the operator falls back to a certificate from the cluster's own authority.
 
 use api::{
     Tls, names,
@@ -17,10 +18,9 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// A certificate must stay valid for so long, so that a later reconciliation can replace it in time.
-const MARGIN: SignedDuration = SignedDuration::from_mins(10);
+/// A later reconciliation needs this much time to replace the certificate before it expires.
+const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_mins(10);
 
-/// A certificate that was verified.
 struct ForeignCertificate {
     certificate: String,
     key: String,
@@ -36,17 +36,17 @@ pub fn substitute(
     now: Timestamp,
 ) {
     let Some(tls) = &cluster.spec.tls else { return };
-    let in_force = observed.certificates.server.as_ref();
-    let in_force = in_force.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // An older agent would look for its leader's own name in the certificate. Members may go back to the last good
-    // template, so that one must have the present agent.
+    let current = observed.certificates.server.as_ref();
+    let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
+    // An older agent expects the leader's own host name in the certificate and would refuse the user's. A
+    // failed roll-out returns to the last good template, so wait until that template has the current agent.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
-    if in_force.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {
+    if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {
         return;
     }
     let Some(ForeignCertificate { certificate, key, roots, host }) =
-        read(tls, observed, now).ok().or(in_force)
+        read(tls, observed, now).ok().or(current)
     else {
         return;
     };
@@ -58,11 +58,9 @@ pub fn substitute(
 
 /// Says why the certificate of `spec.tls` cannot be used, and what to do.
 pub fn find_refusal(cluster: &str, tls: &Tls, observed: &ObservedObjects, now: Timestamp) -> Option<String> {
-    let is_in_force =
-        observed.certificates.server.as_ref().is_some_and(|secret| text(secret, ROOTS).is_some());
-    let waits = || {
-        (!is_in_force).then(|| "the certificate is used once all members have the present agent".to_owned())
-    };
+    let is_in_use = observed.certificates.server.as_ref().is_some_and(|secret| text(secret, ROOTS).is_some());
+    let waits =
+        || (!is_in_use).then(|| "the certificate is used once all members have the present agent".to_owned());
     let why = read(tls, observed, now).err().or_else(waits)?;
     Some(format!(
         "spec.tls: {why}; until then members use the certificate in {}",
@@ -89,6 +87,6 @@ fn verify(secret: &Secret, roots: String, now: Timestamp) -> Result<ForeignCerti
             .map_err(|error| telemetry::report(&error))
     };
     at(now)?;
-    let host = at(now.saturating_add(MARGIN).unwrap_or(now))?;
+    let host = at(now.saturating_add(MIN_REMAINING_VALIDITY).unwrap_or(now))?;
     Ok(ForeignCertificate { certificate, key, roots, host })
 }

@@ -1,16 +1,17 @@
-//! Names, labels and owners of objects.
+//! Builds the metadata of a cluster's objects: names, labels, annotations and owners.
 
 use std::collections::BTreeMap;
 
-use api::names::labels;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use api::names::{DEFAULT_POOL, labels};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
 use crate::validate::cluster::ValidatedCluster;
 
-/// Annotations that keep Argo CD from deleting an object, and from reporting that it should.
+/// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
-/// When Argo CD tracks by label, it takes an object without an owner for a part of the application that the label
-/// `app.kubernetes.io/instance` names. That is the cluster's name, which an application often has, too.
+/// When Argo CD tracks by label, it assigns an object without an owner to the application that the label
+/// `app.kubernetes.io/instance` names. That label holds the cluster's name, and an application often has the
+/// same name.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
@@ -29,6 +30,12 @@ pub fn owned(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
 /// Metadata of an object that stays when its cluster is deleted with `Retain` (K15), so it has no owner.
 pub fn retained(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
     ObjectMeta { annotations: Some(retaining_annotations()), ..named(cluster, name) }
+}
+
+/// Selects the pods of all members.
+pub(super) fn member_selector(cluster: &ValidatedCluster) -> LabelSelector {
+    let match_labels = Some(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    LabelSelector { match_labels, match_expressions: None }
 }
 
 fn named(cluster: &ValidatedCluster, name: String) -> ObjectMeta {

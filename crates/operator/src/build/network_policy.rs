@@ -1,12 +1,13 @@
 //! Builds the NetworkPolicy of a cluster's members.
 //!
-//! Other pods must not occupy the ports that keep a member alive. The policy opens port 8009 to members and
-//! the operator alone, and port 8007 to no pod: Kubernetes always lets the kubelet of the pod's own node in.
-//! All other ports stay open, because side-cars may use them.
+//! Other pods must not be able to exhaust the connections of the ports that a member's availability depends
+//! on. So the peer port 8009 is open only to members and the operator, and the liveness port 8007 to no pod.
+//! Kubernetes always admits the kubelet of the pod's own node. All other ports stay open, because sidecars
+//! may use them.
 
 use std::collections::BTreeMap;
 
-use api::names::{self, DEFAULT_POOL, labels, ports};
+use api::names::{self, ports};
 use k8s_openapi::{
     api::networking::v1::{
         NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
@@ -17,25 +18,25 @@ use k8s_openapi::{
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// A namespace's own name, which Kubernetes puts on every namespace as a label.
+/// Kubernetes sets this label on every namespace to the namespace's name.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
 /// Selects the pods of the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OperatorPods {
     pub namespace: String,
-    /// All pods in the namespace when this is empty.
+    /// An empty map selects all pods in the namespace.
     pub labels: BTreeMap<String, String>,
 }
 
-/// The policy. SCTP is not in it, because some network plugins ignore a policy that names it.
+/// The policy omits SCTP, because some network plugins ignore a policy that mentions it.
 pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPolicy {
-    let members = selector(labels::pool_selector(&cluster.name, DEFAULT_POOL));
+    let members = metadata::member_selector(cluster);
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
     let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
     let open = vec![
-        // These two are also named alone, because a plugin that does not know `endPort` opens only the first
-        // port of a range.
+        // The ranges below include these two ports, but a plugin that does not support `endPort` opens only
+        // the first port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),

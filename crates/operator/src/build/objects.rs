@@ -13,7 +13,7 @@ use super::{
     certificates::{self, CertificateError, Certificates},
     disruption_budget, foreign_certificate,
     network_policy::{self, OperatorPods},
-    plan::Plan,
+    plan::ClusterPlan,
     rbac,
     repository::{self, VolumeRepository},
     routes, secrets, services,
@@ -21,20 +21,17 @@ use super::{
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 #[derive(Clone, Debug)]
-pub struct Objects {
+pub struct DesiredObjects {
     pub service_account: ServiceAccount,
     pub role: Role,
     pub role_binding: RoleBinding,
-    /// The superuser's password.
     pub superuser: Secret,
-    /// The application's password and addresses.
     pub app: Secret,
     pub certificates: Certificates,
-    /// Gives members stable host names.
     pub headless: Service,
-    /// Leads to the leader.
+    /// The Service that routes to the leader.
     pub write: Service,
-    /// Leads to the standbys.
+    /// The Service that routes to the standbys.
     pub read: Service,
     /// The EndpointSlices of `write` and `read`.
     pub routes: [Route; 2],
@@ -42,18 +39,17 @@ pub struct Objects {
     /// `None` when the user disabled it.
     pub network_policy: Option<NetworkPolicy>,
     pub repository: Option<VolumeRepository>,
-    /// Claims that are smaller than the spec says, as they are now.
+    /// The existing claims that are smaller than the spec requests.
     pub growing_claims: Vec<PersistentVolumeClaim>,
-    /// Whether the record has to be created.
     pub create_record: bool,
 }
 
 pub fn build_objects(
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,
-    plan: &Plan,
+    plan: &ClusterPlan,
     operator_pods: &OperatorPods,
-) -> Result<Objects, CertificateError> {
+) -> Result<DesiredObjects, CertificateError> {
     let ObservedCluster { objects: existing, facts, now, .. } = observed;
     let mut certificates = certificates::build(cluster, &existing.certificates, &facts.certificates, *now)?;
     foreign_certificate::substitute(&mut certificates, cluster, existing, *now);
@@ -62,7 +58,9 @@ pub fn build_objects(
         rbac::allow_init_sql(&mut role, cluster);
     }
     backup::allow_secrets(&mut role, cluster);
-    Ok(Objects {
+    let has_policy = cluster.spec.network_policy.enabled;
+    let growing_claims = existing.claims.iter().filter(|claim| can_grow_to(claim, cluster.spec.storage.size));
+    Ok(DesiredObjects {
         service_account: rbac::service_account(cluster),
         role,
         role_binding: rbac::role_binding(cluster),
@@ -74,23 +72,14 @@ pub fn build_objects(
         read: services::read(cluster),
         routes: routes::routes(cluster),
         disruption_budget: disruption_budget::build(cluster),
-        network_policy: cluster
-            .spec
-            .network_policy
-            .enabled
-            .then(|| network_policy::build(cluster, operator_pods)),
+        network_policy: has_policy.then(|| network_policy::build(cluster, operator_pods)),
         repository: repository::build(cluster, observed).map_err(CertificateError::Authority)?,
-        growing_claims: existing
-            .claims
-            .iter()
-            .filter(|claim| can_grow_to(claim, cluster.spec.storage.size))
-            .cloned()
-            .collect(),
+        growing_claims: growing_claims.cloned().collect(),
         create_record: existing.is_new_cluster(),
     })
 }
 
-/// Whether a claim is smaller than this, and has a volume that could grow.
+/// Whether a claim is smaller than `wanted` and has a volume that could grow.
 pub fn can_grow_to(claim: &PersistentVolumeClaim, wanted: api::Size) -> bool {
     let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let size = requests.and_then(|requests| requests.get("storage")?.0.parse::<api::Size>().ok());

@@ -1,9 +1,9 @@
 //! Decides the next step for the members of a cluster.
 //!
-//! A plan says how many replicas the StatefulSet has, which member must leave the electorate or restart, and
-//! which pod is deleted. It is derived from what is observed and never from a remembered phase, so that an
-//! operator that dies between two steps continues where the objects stand. The operator never elects a
-//! leader, and never deletes the leader's pod while another member could lead (K16).
+//! A plan says how many replicas the StatefulSet has, which member must restart or leave the electorate (the
+//! standbys that acknowledge commits), and which pod is deleted. It is derived from the observed objects
+//! alone, never from a remembered phase, so an operator that crashes between two steps can continue. The
+//! operator never elects a leader, and never deletes the leader's pod while another member could lead (K16).
 
 use std::collections::BTreeSet;
 
@@ -26,11 +26,9 @@ use restart::RestartStep;
 use roll_out::RollOutStep;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    /// Replicas of the StatefulSet.
+pub struct ClusterPlan {
     pub replicas: u32,
     pub instructions: MemberInstructions,
-    /// The pod to delete now.
     pub delete: Option<PodDeletion>,
     /// Name and UID of a claim to delete before that pod (K14).
     pub delete_claim: Option<(String, String)>,
@@ -39,7 +37,7 @@ pub struct Plan {
     pub progress: Progress,
 }
 
-impl Plan {
+impl ClusterPlan {
     fn with_replacement(mut self, replacement: Replacement) -> Self {
         self.progress = Progress::Replacing(format!("{}: {}", replacement.pod.pod, replacement.pod.why));
         self.delete_claim = Some(replacement.claim);
@@ -47,7 +45,7 @@ impl Plan {
         self
     }
 
-    /// Keeps a pod, because its copy of the data would be lost with it.
+    /// Records that a pod is not replaced, because its copy of the data would be lost with it.
     fn keep_copy(&mut self, pod: String) {
         let claim = names::data_claim(&pod);
         let why = format!(
@@ -57,17 +55,17 @@ impl Plan {
         self.held = Some((pod, why));
     }
 
-    /// The pods that the members' Role must name: also those that are about to be created or to leave (K17).
+    /// The pods that the members' Role must name, including pods that are about to be created or removed
+    /// (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
-        let pods = (0..most).map(|ordinal| names::pod(&facts.cluster, ordinal));
-        pods.chain(self.instructions.members.iter().cloned()).collect()
+        facts.pod_names(0..most).chain(self.instructions.members.iter().cloned()).collect()
     }
 }
 
-/// Decides the next step. `target` is the hash of the template in force, `given_up` that of a template that
-/// was taken back.
-pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Plan {
+/// `target` is the hash of the active pod template, and `given_up` the hash of a template that was rolled
+/// back.
+pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let mut plan = decide_step(facts, target, given_up);
     if let Some(deletion) = plan.delete.take_if(|deletion| would_lose_copy(facts, &deletion.pod)) {
         plan.delete_claim = None;
@@ -76,8 +74,8 @@ pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> 
     plan
 }
 
-/// Whether deleting a pod would lose a good copy of the data: a user has deleted the claim, and only the
-/// pod still keeps it (S6).
+/// Whether deleting a pod would lose a good copy of the data. That is the case if a user has deleted its
+/// claim, which Kubernetes keeps only as long as the pod exists (S6).
 fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
     facts
         .members
@@ -85,20 +83,18 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
         .is_some_and(|member| member.ready && member.claim.as_ref().is_some_and(|claim| claim.terminating))
 }
 
-fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Plan {
+fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `block`, a leader never drops its last electable standby, so a cluster could not shrink to one member.
-    // But a ready standby must stay electable while the leader may be lost.
-    let is_ready = |pod: &String| facts.members.get(pod).is_some_and(|member| member.ready);
+    // With `whenShort: block`, a leader never drops its last electable standby, so the cluster can shrink to
+    // one member only if the leaving standbys are marked unelectable. While the leader accepts no writes it
+    // may be lost, so a ready standby must stay electable then.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
-        && (facts.writable || !scaling.leaving.iter().any(is_ready))
+        && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
         && facts.leader == Some(names::pod(&facts.cluster, 0));
-    let members = |replicas: u32| -> BTreeSet<String> {
-        (0..replicas).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect()
-    };
-    let mut plan = Plan {
+    let members = |replicas| facts.pod_names(0..replicas).collect::<BTreeSet<_>>();
+    let mut plan = ClusterPlan {
         replicas: scaling.replicas,
         instructions: MemberInstructions {
             members: members(scaling.replicas),
@@ -113,7 +109,8 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Pl
         progress: scaling.progress,
     };
     if stops {
-        // The members stay in the plan, so that their slots and roles are there at the next start.
+        // The members stay in the plan, so that their replication slots and roles still exist at the next
+        // start.
         plan.instructions.members =
             &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
         return plan;
@@ -140,7 +137,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Pl
     match roll_out::decide_roll_out(facts, target) {
         RollOutStep::Done => {}
         RollOutStep::Wait(why) => plan.progress = Progress::Rolling(why),
-        // Otherwise the member would leave the electorate for a replacement that may never come.
+        // Check this now, or the member would leave the electorate for a replacement that may never happen.
         RollOutStep::Replace { pod, .. } if would_lose_copy(facts, &pod) => plan.keep_copy(pod),
         RollOutStep::Replace { pod, delete } => {
             let why = if delete.is_some() { "is replaced" } else { "leaves before it is replaced" };
@@ -195,16 +192,23 @@ pub(crate) mod tests {
         }
     }
 
+    pub(crate) fn leave_electorates(facts: &mut ClusterFacts, pod: &str) {
+        facts.in_any_electorate.remove(pod);
+        facts.in_current_electorate.remove(pod);
+    }
+
+    pub(crate) fn claim() -> ClaimFacts {
+        let (uid, location) = ("claim-2".into(), VolumeLocation::Anywhere);
+        ClaimFacts { uid, terminating: false, bound: true, outdated: false, location }
+    }
+
     #[test]
     fn a_healthy_cluster_needs_nothing() {
         let facts = healthy(3);
         let plan = make_plan(&facts, "old", None);
         assert_eq!(plan.progress, Progress::Settled);
-        assert!(
-            plan.delete.is_none()
-                && plan.instructions.handover_away.is_empty()
-                && plan.instructions.restart.is_empty()
-        );
+        assert_eq!(plan.delete, None);
+        assert!(plan.instructions.handover_away.is_empty() && plan.instructions.restart.is_empty());
         assert_eq!(plan.instructions.members.len(), 3);
     }
 
@@ -213,18 +217,11 @@ pub(crate) mod tests {
         for out in [false, true] {
             let mut facts = healthy(3);
             if out {
-                facts.in_any_electorate.remove("pg-2");
-                facts.in_current_electorate.remove("pg-2");
+                leave_electorates(&mut facts, "pg-2");
             }
             let free = make_plan(&facts, "new", None);
             assert_eq!(free.delete.is_some(), out);
-            facts.members.get_mut("pg-2").unwrap().claim = Some(ClaimFacts {
-                uid: "claim-2".into(),
-                terminating: true,
-                bound: true,
-                outdated: false,
-                location: VolumeLocation::Anywhere,
-            });
+            facts.members.get_mut("pg-2").unwrap().claim = Some(ClaimFacts { terminating: true, ..claim() });
             let held = make_plan(&facts, "new", None);
             assert_eq!(held.delete, None);
             assert!(held.instructions.handover_away.is_empty(), "nor does it leave the electorate for that");

@@ -1,10 +1,12 @@
-//! The pod of a member.
+//! Builds the pod template of a cluster's members.
 //!
-//! It runs a stock image of PostgreSQL under the pod security standard `restricted`, with a read-only root
-//! (K9). So everything that PostgreSQL writes is on a volume, and an init container installs the agent.
-//! `/etc/passwd` is generated, because initdb and libpq fail for a user without an entry (P26). Only
-//! PostgreSQL's container gets the token of the service account. The liveness probe asks PID 1, the readiness
-//! probe asks the agent, and there is no startup probe (K7).
+//! The pod runs a stock PostgreSQL image under the pod security standard `restricted`, with a read-only root
+//! file system (K9). So everything that PostgreSQL writes is on a volume, and an init container installs the
+//! agent. `/etc/passwd` is generated, because initdb and libpq fail for a user without an entry (P26). Only
+//! PostgreSQL's container gets the service account token. The supervisor (PID 1) answers the liveness probe,
+//! the agent answers the readiness probe, and there is no startup probe (K7).
+
+use std::collections::BTreeMap;
 
 use api::names::{self, CONTAINER, DATA_CLAIM, DEFAULT_POOL, INSTALL_CONTAINER, labels, paths, ports};
 use k8s_openapi::{
@@ -12,26 +14,25 @@ use k8s_openapi::{
     api::core::v1::{
         Capabilities, Container, ContainerPort, EmptyDirVolumeSource, EnvVar, EnvVarSource, HTTPGetAction,
         ObjectFieldSelector, PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
-        SeccompProfile, SecurityContext, Volume, VolumeMount,
+        SeccompProfile, SecurityContext, TopologySpreadConstraint, Volume, VolumeMount,
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 
-use super::backup;
+use super::{backup, metadata::member_selector};
 use crate::{
     digest,
     validate::{cluster::ValidatedCluster, memory},
 };
 
-mod placement;
 mod token;
 
 /// Time from SIGTERM to SIGKILL. PostgreSQL may have to write a large buffer pool and to archive WAL.
 pub const TERMINATION_GRACE_SECONDS: i64 = 1800;
 
-/// Least memory that is requested by default. PostgreSQL's own defaults fit (K8).
+/// The lower limit of the default memory request. PostgreSQL's default parameters fit into it (K8).
 const DEFAULT_MEMORY: u64 = 512 << 20;
-/// CPU that is requested by default. Without a share of the CPU, a leader on a busy node would seem to be down.
+/// The default CPU request. Without a guaranteed share, a leader on a busy node could appear to be down.
 const DEFAULT_CPU: &str = "100m";
 
 pub(super) const VOLUME_BIN: &str = "matriarch-bin";
@@ -42,15 +43,14 @@ pub(super) const VOLUME_TMP: &str = "tmp";
 const VOLUME_RUN: &str = "run";
 const VOLUME_TOKEN: &str = "matriarch-token";
 
-/// The annotation with the volumes that do not keep the cluster autoscaler from removing a node. They have nothing that a
-/// new pod does not make again.
+/// This annotation lets the cluster autoscaler evict the pod although it has these local volumes. A new pod
+/// recreates their content.
 pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes",
     [VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_SHM, VOLUME_TMP, VOLUME_RUN],
 );
 
-/// The template of every member's pod, merged with the user's template (K22). It has [`inputs_hash`] as an
-/// annotation.
+/// Builds the members' pod template, merged with the user's (K22) and annotated with [`inputs_hash`].
 pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
     let mut template = PodTemplateSpec { metadata: Some(metadata(cluster)), spec: Some(pod(cluster)) };
     if let Some(patch) = &cluster.pod_template {
@@ -61,9 +61,9 @@ pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
     template
 }
 
-/// The hash of everything in a spec that needs a new pod when it changes. It does not cover what this code
-/// adds by itself, so that another version of the operator replaces no pod (K12). For the same reason,
-/// neither the order nor the form of the inputs may ever change (snapshot in `tests/reconciliation/build.rs`).
+/// Hashes every part of the spec whose change requires new pods. The hash does not cover what this module
+/// adds on its own, so that an operator upgrade replaces no pod (K12). For the same reason, the order and
+/// format of the inputs must never change (see the snapshot in `tests/reconciliation/build.rs`).
 pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
     let spec = &cluster.spec;
     let mut inputs = vec![serde_json::json!([
@@ -88,7 +88,7 @@ pub fn inputs_hash(cluster: &ValidatedCluster) -> String {
 fn metadata(cluster: &ValidatedCluster) -> ObjectMeta {
     let mut pod_labels = labels::of_cluster(&cluster.name);
     pod_labels.extend(labels::pool_selector(&cluster.name, DEFAULT_POOL));
-    let mut annotations = std::collections::BTreeMap::new();
+    let mut annotations = BTreeMap::new();
     annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), CONTAINER.to_owned());
     let (key, volumes) = EVICTABLE_VOLUMES;
     annotations.insert(key.to_owned(), volumes.join(","));
@@ -117,13 +117,27 @@ pub(super) fn pod(cluster: &ValidatedCluster) -> PodSpec {
             empty(VOLUME_RUN, None),
             token::volume(VOLUME_TOKEN),
         ]),
-        topology_spread_constraints: Some(placement::spread(cluster, &scheduling)),
+        topology_spread_constraints: scheduling
+            .topology_spread_constraints
+            .or_else(|| Some(default_spread(cluster))),
         node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
         tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
         affinity: scheduling.affinity,
         priority_class_name: scheduling.priority_class_name,
         ..PodSpec::default()
     }
+}
+
+/// Spreads members over nodes and zones where possible. These constraints never keep a member from running.
+fn default_spread(cluster: &ValidatedCluster) -> Vec<TopologySpreadConstraint> {
+    let spread_over = |key: &str| TopologySpreadConstraint {
+        topology_key: key.to_owned(),
+        max_skew: 1,
+        when_unsatisfiable: "ScheduleAnyway".to_owned(),
+        label_selector: Some(member_selector(cluster)),
+        ..TopologySpreadConstraint::default()
+    };
+    vec![spread_over("kubernetes.io/hostname"), spread_over("topology.kubernetes.io/zone")]
 }
 
 fn pod_security(cluster: &ValidatedCluster) -> PodSecurityContext {
@@ -144,7 +158,8 @@ fn pod_security(cluster: &ValidatedCluster) -> PodSecurityContext {
     }
 }
 
-/// Copies the agent out of its own image and writes `passwd`, so that members can run any image of PostgreSQL.
+/// Copies the agent out of its own image and writes `passwd`, so that members can run any image of
+/// PostgreSQL.
 pub(super) fn install_container(cluster: &ValidatedCluster) -> Container {
     let command = [paths::AGENT_IN_IMAGE, "install", "--to", paths::BIN, "--passwd", paths::PASSWD];
     let command = command.map(str::to_owned).into_iter().chain(backup::install_options(cluster));
@@ -174,9 +189,9 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
             port(ports::PEER_NAME, ports::PEER),
         ]),
         liveness_probe: Some(Probe {
-            // The kubelet also counts failures from the time when a killed container was gone
-            // (kubernetes#46371 fixed that only for containers that it killed itself). One more failure would
-            // kill the new container, too.
+            // The kubelet keeps counting probe failures across a container restart (kubernetes#46371 fixed
+            // that only for containers that the kubelet killed itself). Without this delay, one early failure
+            // would kill the new container, too.
             initial_delay_seconds: Some(2),
             termination_grace_period_seconds: Some(1),
             ..probe("/livez", ports::LIVE_NAME, 3)
@@ -184,47 +199,46 @@ fn postgres_container(cluster: &ValidatedCluster) -> Container {
         readiness_probe: Some(probe("/readyz", ports::HTTP_NAME, 2)),
         resources: Some(resources(cluster)),
         security_context: Some(restricted()),
-        volume_mounts: Some(
-            [
-                mount(DATA_CLAIM, paths::VOLUME),
-                VolumeMount { read_only: Some(true), ..mount(VOLUME_BIN, paths::BIN) },
-                VolumeMount {
-                    read_only: Some(true),
-                    sub_path: Some("passwd".to_owned()),
-                    ..mount(VOLUME_ETC, "/etc/passwd")
-                },
-                VolumeMount {
-                    read_only: Some(true),
-                    sub_path: Some("group".to_owned()),
-                    ..mount(VOLUME_ETC, "/etc/group")
-                },
-                mount(VOLUME_TLS, paths::TLS),
-                mount(VOLUME_SHM, "/dev/shm"),
-                mount(VOLUME_TMP, "/tmp"),
-                mount(VOLUME_RUN, paths::SOCKET),
-                VolumeMount { read_only: Some(true), ..mount(VOLUME_TOKEN, paths::SERVICE_ACCOUNT) },
-            ]
-            .into_iter()
-            .chain(backup::mounts(cluster, VOLUME_ETC))
-            .collect(),
-        ),
+        volume_mounts: Some(postgres_mounts(cluster)),
         ..Container::default()
     }
 }
 
-/// A variable with the value of a field of the pod.
+fn postgres_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
+    let read_only = |volume, path: &str| VolumeMount { read_only: Some(true), ..mount(volume, path) };
+    // The init container generates these files.
+    let etc_file = |name: &str| VolumeMount {
+        sub_path: Some(name.to_owned()),
+        ..read_only(VOLUME_ETC, &format!("/etc/{name}"))
+    };
+    let mut mounts = vec![
+        mount(DATA_CLAIM, paths::VOLUME),
+        read_only(VOLUME_BIN, paths::BIN),
+        etc_file("passwd"),
+        etc_file("group"),
+        mount(VOLUME_TLS, paths::TLS),
+        mount(VOLUME_SHM, "/dev/shm"),
+        mount(VOLUME_TMP, "/tmp"),
+        mount(VOLUME_RUN, paths::SOCKET),
+        read_only(VOLUME_TOKEN, paths::SERVICE_ACCOUNT),
+    ];
+    if cluster.spec.backup.is_some() {
+        mounts.push(etc_file("nsswitch.conf"));
+    }
+    mounts
+}
+
+/// An environment variable that takes its value from a field of the pod.
 pub(super) fn field(name: &str, path: &str) -> EnvVar {
     EnvVar {
         name: name.to_owned(),
-        value_from: Some(EnvVarSource {
-            field_ref: Some(ObjectFieldSelector {
-                api_version: Some("v1".to_owned()),
-                field_path: path.to_owned(),
-            }),
-            ..EnvVarSource::default()
-        }),
+        value_from: Some(EnvVarSource { field_ref: Some(field_selector(path)), ..EnvVarSource::default() }),
         ..EnvVar::default()
     }
+}
+
+fn field_selector(path: &str) -> ObjectFieldSelector {
+    ObjectFieldSelector { api_version: Some("v1".to_owned()), field_path: path.to_owned() }
 }
 
 fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
@@ -256,7 +270,7 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
         let (needed, _) = memory::needed(&cluster.parameters);
         return requests(&[("cpu", DEFAULT_CPU), ("memory", &memory::mebibytes(needed.max(DEFAULT_MEMORY)))]);
     };
-    let quantities = |map: &std::collections::BTreeMap<String, api::Scalar>| {
+    let quantities = |map: &BTreeMap<String, api::Scalar>| {
         (!map.is_empty())
             .then(|| map.iter().map(|(name, amount)| (name.clone(), Quantity(amount.to_string()))).collect())
     };
@@ -267,8 +281,9 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     }
 }
 
-/// With limits, the init container gets what PostgreSQL's container gets. That costs nothing, since it ends before the
-/// other one starts. A quota for limits admits the pod then, and it can be of the class `Guaranteed`.
+/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. That
+/// reserves nothing extra, because the two never run together. It lets the pod pass a quota on limits and
+/// qualify for the quality-of-service class `Guaranteed`.
 fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     let mut resources = resources(cluster);
     if resources.limits.is_none() {
@@ -281,8 +296,11 @@ fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
 }
 
 fn requests(amounts: &[(&str, &str)]) -> ResourceRequirements {
-    let amounts = amounts.iter().map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned())));
-    ResourceRequirements { requests: Some(amounts.collect()), ..ResourceRequirements::default() }
+    ResourceRequirements { requests: Some(quantities(amounts)), ..ResourceRequirements::default() }
+}
+
+pub(super) fn quantities(amounts: &[(&str, &str)]) -> BTreeMap<String, Quantity> {
+    amounts.iter().map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned()))).collect()
 }
 
 fn restricted() -> SecurityContext {

@@ -1,9 +1,9 @@
-//! The rights of members: they may use the objects of their own cluster, by name (K17).
+//! Builds the members' RBAC objects. Members may access only the objects of their own cluster, by name (K17).
 //!
-//! Kubernetes allows watches under `resourceNames` when they carry `fieldSelector metadata.name=…`, and so
-//! the list that begins them. It cannot limit `create` by name; members may create only EndpointSlices and
-//! Events. The operator must itself have every right in this file, because Kubernetes lets nobody grant more
-//! than they have.
+//! A rule with `resourceNames` allows `list` and `watch` if the request has the field selector
+//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members may create only EndpointSlices
+//! and Events. The operator itself needs every right in this file, because Kubernetes does not let it grant
+//! rights that it lacks.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,9 @@ use kubernetes::endpoint_slices::{IpFamily, slice_name};
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The identity of members. Its token is mounted in PostgreSQL's container only (K9). Kubernetes copies its pull secrets to
-/// every new pod that has none, so that they are no part of the pod template and a change of them replaces no member.
+/// The token of this account is mounted only in PostgreSQL's container (K9). Kubernetes copies the account's
+/// pull secrets to every new pod that has none. That keeps them out of the pod template, so changing them
+/// replaces no member.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     let pull_secrets = cluster.platform.image_pull_secrets.iter();
     let pull_secrets =
@@ -34,7 +35,7 @@ pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
 /// The members' Role. `pods` are all pods that exist or will exist soon, so that new members have their
 /// rights from the start.
 pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
-    const SEE: [&str; 3] = ["get", "list", "watch"];
+    const READ: [&str; 3] = ["get", "list", "watch"];
     let name = cluster.name.as_str();
     let own = [
         names::superuser_secret(name),
@@ -50,17 +51,17 @@ pub fn role(cluster: &ValidatedCluster, pods: &BTreeSet<String>) -> Role {
         .flat_map(|service| [IpFamily::V4, IpFamily::V6].map(|family| slice_name(service, family)))
         .collect();
     let mut rules = vec![
-        rule("coordination.k8s.io", "leases", &[&SEE[..], &["update"]].concat(), [names::lease(name)]),
-        rule("", "configmaps", &SEE, [names::settings(name)]),
-        rule("", "secrets", &SEE, secrets),
-        rule("", "pods", &[&SEE[..], &["patch"]].concat(), pods.iter().cloned()),
-        rule("discovery.k8s.io", "endpointslices", &[&SEE[..], &["update"]].concat(), slices),
+        rule("coordination.k8s.io", "leases", &[&READ[..], &["update"]].concat(), [names::lease(name)]),
+        rule("", "configmaps", &READ, [names::settings(name)]),
+        rule("", "secrets", &READ, secrets),
+        rule("", "pods", &[&READ[..], &["patch"]].concat(), pods.iter().cloned()),
+        rule("discovery.k8s.io", "endpointslices", &[&READ[..], &["update"]].concat(), slices),
         rule("discovery.k8s.io", "endpointslices", &["create"], []),
         rule("matriarch.dev", "postgresclusters/status", &["get", "patch"], [name.to_owned()]),
         rule("events.k8s.io", "events", &["create", "patch"], []),
     ];
     if cluster.platform.openshift {
-        // OpenShift demands this right of whoever writes addresses of pods into a slice.
+        // OpenShift requires this right for writing pod addresses into an EndpointSlice.
         rules.push(rule("discovery.k8s.io", "endpointslices/restricted", &["create"], []));
     }
     Role { metadata: metadata::owned(cluster, names::member_role(name)), rules: Some(rules) }
@@ -71,16 +72,17 @@ pub fn allow_init_sql(role: &mut Role, cluster: &ValidatedCluster) {
     let files = &cluster.spec.bootstrap.init.sql;
     let config_maps = files.iter().filter_map(|file| file.config_map.as_ref()).map(|it| it.name.clone());
     let secrets = files.iter().filter_map(|file| file.secret.as_ref()).map(|it| it.name.clone());
-    let named: [(_, BTreeSet<String>); 2] =
-        [("configmaps", config_maps.collect()), ("secrets", secrets.collect())];
-    // A rule without names would mean every name.
-    let named = named.into_iter().filter(|(_, names)| !names.is_empty());
-    role.rules
-        .get_or_insert_default()
-        .extend(named.map(|(resource, names)| rule("", resource, &["get"], names)));
+    allow_get(role, "configmaps", config_maps.collect());
+    allow_get(role, "secrets", secrets.collect());
 }
 
-/// Gives the Role to the ServiceAccount.
+pub(super) fn allow_get(role: &mut Role, resource: &str, names: BTreeSet<String>) {
+    // A rule without names would allow every name.
+    if !names.is_empty() {
+        role.rules.get_or_insert_default().push(rule("", resource, &["get"], names));
+    }
+}
+
 pub fn role_binding(cluster: &ValidatedCluster) -> RoleBinding {
     let name = names::member_role(&cluster.name);
     RoleBinding {

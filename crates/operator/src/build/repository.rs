@@ -1,7 +1,8 @@
-//! The objects of a volume repository: pgBackRest's server in a pod of its own, with a Service and a certificate.
+//! Builds a backup repository on a volume: a pgBackRest server in its own pod, with a Service and a
+//! certificate.
 //!
-//! The claim has no owner and no label of a member, so that no deletion of the cluster deletes its backups. Members
-//! encrypt what they send, and the pod never gets the key.
+//! The claim has neither an owner nor the members' labels, so deleting the cluster never deletes its backups.
+//! Members encrypt what they send, and the server never gets the key.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +19,7 @@ use k8s_openapi::{
             SecretVolumeSource, Service, ServiceSpec, Volume,
         },
     },
-    apimachinery::pkg::{
-        api::resource::Quantity,
-        apis::meta::v1::{LabelSelector, ObjectMeta},
-    },
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
 use pki::{Authority, AuthorityError, Leaf, needs_renewal};
 
@@ -35,7 +33,7 @@ use super::{
 use crate::{dereference::ObservedCluster, digest::short_digest, validate::cluster::ValidatedCluster};
 
 const CLAIM_TEMPLATE: &str = "backups";
-/// The common name in the certificate that both the server and its clients show.
+/// The server and its clients present the same certificate, which has this common name.
 const COMMON_NAME: &str = "repository";
 
 #[derive(Clone, Debug)]
@@ -47,7 +45,7 @@ pub struct VolumeRepository {
     pub claim: (String, Size),
 }
 
-/// `None` for a cluster without a volume of its own.
+/// Returns `None` if the cluster has no repository on a volume of its own.
 pub fn build(
     cluster: &ValidatedCluster,
     observed: &ObservedCluster,
@@ -70,7 +68,7 @@ pub fn build(
     let stateful_set = StatefulSetSpec {
         replicas: Some(1),
         service_name: Some(name.clone()),
-        // With the default policy, a pod that cannot start would not be replaced after a correction.
+        // With the default policy `OrderedReady`, a pod that cannot start would not be replaced after a fix.
         pod_management_policy: Some("Parallel".to_owned()),
         selector: LabelSelector { match_labels: Some(selector.clone()), ..LabelSelector::default() },
         template: PodTemplateSpec { metadata: Some(of_pod), spec: Some(server_pod(cluster)) },
@@ -92,8 +90,8 @@ pub fn build(
     }))
 }
 
-/// Clusters that restore from the volume read this Secret, too. So it has an authority of its own, which members and
-/// PostgreSQL do not trust.
+/// Other clusters read this Secret to restore from the volume. So the certificate comes from a separate
+/// authority, which the agents and PostgreSQL do not trust.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
@@ -118,16 +116,9 @@ fn certificate(
 }
 
 fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
-    let amounts = |cpu: &str, memory: &str| {
-        Some(
-            [("cpu", cpu), ("memory", memory)]
-                .map(|(name, it)| (name.to_owned(), Quantity(it.to_owned())))
-                .into(),
-        )
-    };
     let resources = ResourceRequirements {
-        requests: amounts("50m", "64Mi"),
-        limits: amounts("1", "256Mi"),
+        requests: Some(pod::quantities(&[("cpu", "50m"), ("memory", "64Mi")])),
+        limits: Some(pod::quantities(&[("cpu", "1"), ("memory", "256Mi")])),
         claims: None,
     };
     let install = Container { resources: Some(resources), ..pod::install_container(cluster) };
@@ -159,7 +150,7 @@ fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
     let certificate = Volume { name: VOLUME_TLS.to_owned(), secret, ..Volume::default() };
     let member = pod::template(cluster).spec.unwrap_or_default();
     PodSpec {
-        // The account provides the pull secrets. The pod gets no token of it.
+        // The service account only provides the pull secrets. Its token is not mounted.
         service_account_name: member.service_account_name,
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),

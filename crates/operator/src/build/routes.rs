@@ -1,4 +1,5 @@
-//! The parts of the EndpointSlices of `pgwrite` and `pgread` that are the same for every writer (K2).
+//! Builds the parts of the EndpointSlices of `pgwrite` and `pgread` that the operator and the agents must
+//! write identically (K2).
 
 use api::{
     PostgresCluster,
@@ -8,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kubernetes::endpoint_slices::Route;
 
-use crate::validate::cluster::{ValidatedCluster, owner_reference};
+use crate::{ownership::owner_reference, validate::cluster::ValidatedCluster};
 
 /// The routes of `pgwrite` and `pgread`, in this order.
 pub fn routes(cluster: &ValidatedCluster) -> [Route; 2] {
@@ -16,7 +17,7 @@ pub fn routes(cluster: &ValidatedCluster) -> [Route; 2] {
     services.map(|service| route(&cluster.namespace, &cluster.name, service, cluster.owner.clone()))
 }
 
-/// The same routes for any cluster, also for one whose spec is refused. `None` for an object without UID.
+/// Like [`routes`], but works even if the spec is refused. Returns `None` for an object without a UID.
 pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[Route; 2]> {
     let (namespace, name) = (cluster.namespace()?, cluster.name_any());
     let owner = owner_reference(cluster)?;

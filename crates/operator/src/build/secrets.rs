@@ -1,9 +1,9 @@
-//! The Secrets with passwords.
+//! Builds the Secrets with the passwords of the superuser and the application.
 //!
-//! The operator generates a password once and never changes it, nor one that a user wrote. It writes a Secret
-//! only in the version that it has read, so that it does not overwrite a password that a user changes at the
-//! same time. The addresses and URIs in the Secret follow the cluster. These Secrets stay when a cluster is
-//! deleted with `Retain` (K15).
+//! The operator generates a password only if the Secret has none, and never changes an existing one. Each
+//! write has the resourceVersion that was read as a precondition, so that it cannot overwrite a user's
+//! concurrent change. Addresses and URIs in the Secret are kept up to date. These Secrets remain when a
+//! cluster is deleted with `Retain` (K15).
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,16 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// Characters of a password: 62^32 is above 190 bits, and letters and digits need no escaping in a URI.
+/// 32 letters and digits give more than 190 bits, and need no escaping in a URI.
 const PASSWORD_LENGTH: usize = 32;
 
-/// The name of PostgreSQL's first superuser.
 pub const SUPERUSER: &str = "postgres";
 
 pub fn random_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH)
 }
 
-/// The password in a Secret, unless it is empty or no text.
+/// The password in a Secret, unless it is empty or not UTF-8.
 pub fn password_of(secret: &Secret) -> Option<String> {
     text(secret, "password").filter(|password| !password.is_empty())
 }
@@ -34,7 +33,6 @@ pub fn text(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }
 
-/// The standard annotation for a description of an object.
 const DESCRIPTION: &str = "kubernetes.io/description";
 
 pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
@@ -50,25 +48,24 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
     secret
 }
 
-/// Parameters that only libpq knows. Without them, nothing ends a connection to a node that vanished (K6).
-/// `tcp_user_timeout` is a little above `detection` (2 s): a client that reconnects earlier would be routed
-/// to the old primary again and wait for that connection's timeout.
-const LIBPQ_BOUNDS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
+/// Only libpq understands these parameters. Without them, a connection to a vanished node hangs (K6).
+/// `tcp_user_timeout` is slightly above `failover.detection` (2 s), because a client that reconnects earlier
+/// would be routed to the old primary again and wait for another timeout.
+const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
                             &tcp_user_timeout=2500";
 
-/// pgjdbc's bounds. There is no `socketTimeout`, since it gives up statements that the server then commits, and no
-/// `loginTimeout`, since it includes the start of a slow JVM.
-const JDBC_BOUNDS: &str = "connectTimeout=2&tcpKeepAlive=true";
+/// The timeouts for pgjdbc. `socketTimeout` is omitted because it abandons statements that the server then
+/// commits. `loginTimeout` is omitted because it includes the startup time of a slow JVM.
+const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 
-/// Seconds for connecting, for programs that read libpq's environment variables. Some of them count the whole
-/// login, which takes longer than two seconds in a container with a small CPU limit.
+/// The connect timeout in seconds for programs that read libpq's environment variables. Some of them apply it
+/// to the whole login, which takes more than two seconds in a container with a small CPU limit.
 const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
 
 /// Connections are encrypted. Programs verify the server only if they load `ca.crt`, because the authority is
 /// private.
 const SSL_MODE: &str = "require";
 
-/// The application's Secret.
 pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {
     let password = kept_or_new(there);
     let init = &cluster.spec.bootstrap.init;
@@ -77,27 +74,27 @@ pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) 
     opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&host, authority))
 }
 
-/// The credentials of a role.
 #[derive(Clone, Copy)]
 pub struct Login<'a> {
     pub user: &'a str,
     pub password: &'a str,
-    /// The database in the addresses.
+    /// The database name to put into the URIs.
     pub database: &'a str,
 }
 
 impl Login<'_> {
-    /// Makes the entries of the Secret that this login is stored in: addresses for every driver, the entries
-    /// of the Service Binding specification, and libpq's environment variables.
+    /// Returns the entries of this login's Secret: URIs for common drivers, the keys of the Service Binding
+    /// specification, and libpq's environment variables.
     ///
-    /// `uri` has no parameter but `sslmode`: most drivers send others to the server, which refuses them.
+    /// `uri` has only the parameter `sslmode`, because most drivers pass unknown parameters to the server,
+    /// which refuses them.
     pub fn entries(self, host: &str, authority: &str) -> [(&'static str, String); 23] {
         let Login { user, password, database } = self;
         let port = ports::POSTGRES.to_string();
         let secret = percent_encode(password);
         let uri = format!("postgresql://{user}:{secret}@{host}:{port}/{database}?sslmode={SSL_MODE}");
         let jdbc_uri = format!(
-            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}&{JDBC_BOUNDS}"
+            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}&{JDBC_TIMEOUTS}"
         );
         let data = [
             ("type", "postgresql"),
@@ -112,7 +109,7 @@ impl Login<'_> {
             ("sslmode", SSL_MODE),
             ("ca.crt", authority),
             ("uri", &uri),
-            ("libpq-uri", &format!("{uri}&{LIBPQ_BOUNDS}")),
+            ("libpq-uri", &format!("{uri}&{LIBPQ_TIMEOUTS}")),
             ("jdbc-uri", &jdbc_uri),
             ("jdbc-url", &jdbc_uri),
             ("DATABASE_URL", &uri),
@@ -140,7 +137,7 @@ fn opaque<const N: usize>(
 ) -> Secret {
     let mut metadata = metadata::retained(cluster, name);
     metadata.resource_version = there.and_then(|there| there.metadata.resource_version.clone());
-    // Kubernetes lets nobody change the type of a Secret, and a user may have made this one.
+    // The type of a Secret is immutable, and a user may have created this Secret with another type.
     let type_ = there.and_then(|there| there.type_.clone()).unwrap_or_else(|| "Opaque".to_owned());
     Secret { metadata, type_: Some(type_), data: Some(bytes(data)), ..Secret::default() }
 }

@@ -1,7 +1,8 @@
-//! The Services of a cluster.
+//! Builds the Services of a cluster.
 //!
-//! `pgwrite` and `pgread` have no selector, because the leading agent writes their EndpointSlices (K1).
-//! Service and EndpointSlice give the port the same *name*, by which kube-proxy matches them (K2).
+//! `pgwrite` and `pgread` have no selector, because the leader's agent writes their EndpointSlices (K1).
+//! kube-proxy matches the ports of a Service and its EndpointSlices by *name*, so the names must be equal
+//! (K2).
 
 use std::collections::BTreeMap;
 
@@ -17,8 +18,8 @@ use k8s_openapi::{
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The Service that gives members stable host names. It publishes them before members are ready, because members
-/// need them to clone and to join.
+/// The Service that gives members stable host names. It publishes them before members are ready, because
+/// members need them to clone and to join.
 pub fn headless(cluster: &ValidatedCluster) -> Service {
     let port = |name: &str, number: u16| ServicePort {
         target_port: Some(IntOrString::String(name.to_owned())),
@@ -41,13 +42,13 @@ pub fn headless(cluster: &ValidatedCluster) -> Service {
     }
 }
 
-/// The Service that leads to the leader.
+/// The Service that routes to the leader.
 pub fn write(cluster: &ValidatedCluster) -> Service {
     let service = &cluster.spec.services.write;
     routed(cluster, cluster.write_service(), service.type_, &service.annotations)
 }
 
-/// The Service that leads to the standbys.
+/// The Service that routes to the standbys.
 pub fn read(cluster: &ValidatedCluster) -> Service {
     let service = &cluster.spec.services.read;
     routed(cluster, cluster.read_service(), service.type_, &service.annotations)

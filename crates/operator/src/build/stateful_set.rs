@@ -1,4 +1,4 @@
-//! The StatefulSet of the default pool.
+//! Builds the StatefulSet of a cluster's members.
 //!
 //! Pods start in parallel, so that a broken member does not block others. The update strategy is `OnDelete`,
 //! because the roles of members decide the order of a roll-out. Claims are always retained, because the
@@ -15,7 +15,7 @@ use k8s_openapi::{
             PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, VolumeResourceRequirements,
         },
     },
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
 use super::metadata;
@@ -32,10 +32,7 @@ pub fn build(cluster: &ValidatedCluster, replicas: u32, template: PodTemplateSpe
                 type_: Some("OnDelete".to_owned()),
                 ..StatefulSetUpdateStrategy::default()
             }),
-            selector: LabelSelector {
-                match_labels: Some(labels::pool_selector(&cluster.name, DEFAULT_POOL)),
-                ..LabelSelector::default()
-            },
+            selector: metadata::member_selector(cluster),
             persistent_volume_claim_retention_policy: Some(StatefulSetPersistentVolumeClaimRetentionPolicy {
                 when_deleted: Some("Retain".to_owned()),
                 when_scaled: Some("Retain".to_owned()),

@@ -11,7 +11,7 @@ use super::resource::{Resource, ResourceRefusal};
 
 #[derive(Clone, Debug)]
 pub(super) enum ResourceOutcome<'a> {
-    /// The resource is not passed on to the leader.
+    /// The resource is not forwarded to the leader.
     Refused(ResourceRefusal),
     /// The resource is in the list for the leader.
     Requested {
@@ -24,7 +24,7 @@ pub(super) enum ResourceOutcome<'a> {
     },
 }
 
-/// The status as it should be. `secret` is the Secret that a role's applications use.
+/// Computes the desired status. `secret` names the Secret with which a role's applications connect.
 pub(super) fn status(
     resource: &Resource,
     cluster: &str,

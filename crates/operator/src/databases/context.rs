@@ -10,13 +10,12 @@ use kubernetes::Calls;
 
 use crate::backoff::Backoff;
 
-/// Namespace and name of a cluster.
 pub(super) type ClusterKey = (String, String);
 
 pub struct DatabasesContext {
     pub(super) calls: Calls,
-    /// The operator's own image of the agent. Members with another image may have an agent that cannot create
-    /// roles and databases.
+    /// The operator's default agent image. Members with another image may run an agent that is too old to
+    /// create roles and databases.
     pub(super) agent_image: String,
     pub(super) backoff: Backoff,
     /// For each cluster that resources refer to, the namespaces of those resources.
@@ -32,7 +31,7 @@ impl DatabasesContext {
         self.referenced_clusters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a resource in `namespace` refers to a cluster, and returns that cluster.
+    /// Remembers that a resource in `namespace` refers to a cluster, and returns the key of that cluster.
     pub(super) fn note_reference(&self, namespace: String, cluster: ClusterReference) -> ClusterKey {
         let key = (cluster.namespace.unwrap_or_else(|| namespace.clone()), cluster.name);
         self.referenced_clusters().entry(key.clone()).or_default().insert(namespace);

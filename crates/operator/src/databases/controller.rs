@@ -1,5 +1,5 @@
-//! The controller of roles and databases. Resources, their Secrets and the status of the cluster wake it; its
-//! queue has one entry for each cluster.
+//! The controller for roles and databases. It watches these resources, their Secrets and PostgresClusters,
+//! and queues work by cluster.
 
 use std::sync::Arc;
 
@@ -37,7 +37,8 @@ pub async fn run_controller(
     let roles = note_references(Arc::clone(&context), |role: &PostgresRole| role.spec.cluster.clone());
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
-    // A published list still exists when all its resources were deleted while no operator ran.
+    // Watching Secrets also finds a published list whose resources were all deleted while no operator was
+    // running.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();
@@ -62,7 +63,8 @@ pub async fn run_controller(
             match result {
                 Ok(_) | Err(ControllerError::ReconcilerFailed(..)) => {}
                 Err(ControllerError::ObjectNotFound(cluster)) => {
-                    // The cluster does not exist, or another of these controllers watches its namespace.
+                    // The cluster does not exist, or is in a namespace that another instance of this
+                    // controller watches.
                     let key = (cluster.namespace.clone().unwrap_or_default(), cluster.name.clone());
                     let from = missing_context.referenced_clusters().get(&key).cloned().unwrap_or_default();
                     if let Err(error) = reconcile_resources(missing_context, &key.0, &key.1, &from).await {
@@ -72,18 +74,16 @@ pub async fn run_controller(
                         );
                     }
                 }
-                Err(error) => {
-                    tracing::warn!(
-                        error = telemetry::report(&error),
-                        "a watch or the queue of the controller for roles and databases failed"
-                    );
-                }
+                Err(error) => tracing::warn!(
+                    error = telemetry::report(&error),
+                    "a watch or the queue of the controller for roles and databases failed"
+                ),
             }
         });
     Box::pin(controller).await;
 }
 
-/// Notes the cluster that a resource refers to, and wakes it.
+/// Returns a watch mapper that remembers which cluster a resource refers to, and queues that cluster.
 fn note_references<K: Resource<DynamicType = ()> + 'static>(
     context: Arc<DatabasesContext>,
     cluster: impl Fn(&K) -> ClusterReference + Send + Sync + 'static,

@@ -1,7 +1,7 @@
 //! The Secret `<cluster>-databases` with the list of roles and databases for the leader.
 //!
-//! The operator writes the Secret first, and then its digest beside the members' settings. The leader reads
-//! the Secret when the digest changes.
+//! The operator writes the Secret first, and then its digest into the ConfigMap with the members' settings.
+//! The leader reads the Secret when the digest changes.
 
 use api::{
     PostgresCluster,
@@ -13,19 +13,18 @@ use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, FieldManager, delete::Deletion};
 use serde::Serialize;
 
-use crate::{build::secrets, digest, settings_entry, validate::cluster::owner_reference};
+use crate::{build::secrets, digest, ownership::owner_reference, settings_entry};
 
-/// The digest of a requested role or database.
 pub(super) fn digest_of(wanted: &impl Serialize) -> String {
     digest::short_digest(&serde_json::to_string(wanted).unwrap_or_default())
 }
 
-/// Whether the Secret belongs to this cluster. Another owner may have one of the same name.
+/// Whether the Secret belongs to this cluster, and is not an unrelated Secret of the same name.
 pub(super) fn belongs_to(secret: &Secret, cluster: &PostgresCluster) -> bool {
     secret.labels().get(labels::DATABASES) == Some(&cluster.name_any())
 }
 
-/// Publishes the list. False when the members' settings do not exist yet.
+/// Publishes the list. Returns false if the members' settings do not exist yet.
 pub(super) async fn publish_list(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -52,7 +51,7 @@ pub(super) async fn publish_list(
     settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await
 }
 
-/// Deletes the list of a cluster without any resource.
+/// Deletes the list once no resource refers to the cluster any more.
 pub(super) async fn delete_list(
     calls: &Calls,
     cluster: &PostgresCluster,

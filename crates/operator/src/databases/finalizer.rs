@@ -6,7 +6,6 @@ use kubernetes::{CallError, Calls};
 
 use super::resource::Resource;
 
-/// Adds or removes the finalizer.
 pub(super) async fn set(calls: &Calls, resource: &Resource, wanted: bool) -> Result<(), CallError> {
     let metadata = &resource.metadata;
     let is_added = wanted && metadata.finalizers.iter().flatten().all(|there| there != labels::DROP);

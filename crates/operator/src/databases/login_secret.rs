@@ -1,8 +1,8 @@
 //! The Secret with which the applications of a PostgresRole connect. It has the same entries as
 //! `<cluster>-app`, and a password that the user chose or that the operator generated once.
 //!
-//! It stays when the resource is deleted, as the role does. A Secret of the same name that does not belong to
-//! the role is left alone.
+//! Like the role itself, the Secret is kept by default when the resource is deleted. A Secret of the same
+//! name that does not belong to the role is left alone.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::build::secrets::{Login, bytes, password_of, random_password, text};
 /// The key of the SCRAM verifier, which PostgreSQL stores instead of the password.
 const VERIFIER: &str = "verifier";
 
-/// The address of a cluster, and the certificate authority that signs for it.
+/// The host name of a cluster, and the certificate authority that signs its server certificate.
 #[derive(Clone, Debug)]
 pub(super) struct ClusterAddress {
     host: String,
@@ -25,13 +25,13 @@ pub(super) struct ClusterAddress {
 }
 
 impl ClusterAddress {
-    /// Reads them from the Secret `<cluster>-app`.
+    /// Reads both from the Secret `<cluster>-app`.
     pub(super) fn from_app_secret(app: &Secret) -> Option<Self> {
         Some(Self { host: text(app, "host")?, authority: text(app, "ca.crt")? })
     }
 }
 
-/// The Secret as it should be, and the verifier of its password.
+/// Returns the desired Secret and the verifier of its password.
 pub(super) fn build_secret(
     role: &PostgresRole,
     sql_name: &str,
@@ -69,11 +69,11 @@ pub(super) fn build_secret(
         namespace: role.namespace(),
         labels: Some(labels),
         annotations: rotation.map(|value| [(labels::ROTATE_PASSWORD.to_owned(), value.clone())].into()),
-        // A precondition: a password that the user changes meanwhile must not be overwritten.
+        // This precondition protects a password that the user changes concurrently.
         resource_version: there.and_then(|there| there.metadata.resource_version.clone()),
         ..ObjectMeta::default()
     };
-    // The verifier is stored beside the password. A new one would look like a new password to the leader,
+    // Reuse the stored verifier. A new one has another salt and would look like a new password to the leader,
     // which would then overwrite a password that a user has set by SQL.
     let verifier = there.and_then(|there| text(there, VERIFIER)).and_then(|kept| Verifier::parse(&kept));
     let verifier = verifier.filter(|kept| kept.accepts(&password) == Some(true));
@@ -86,7 +86,7 @@ pub(super) fn build_secret(
     ))
 }
 
-/// Whether the Secret is that of the PostgresRole of this name.
+/// Whether the Secret belongs to the PostgresRole named `role`.
 pub(super) fn belongs_to(secret: &Secret, role: &str) -> bool {
     secret.labels().get(labels::ROLE_RESOURCE).is_some_and(|there| there == role)
 }

@@ -26,35 +26,34 @@ use super::{
     resource::{Resource, ResourceRefusal},
 };
 
-/// Bound of one reconciliation.
-const BOUND: Duration = Duration::from_secs(120);
-/// Time to the next reconciliation while an object of the cluster is missing whose creation causes no watch event.
-const SOON: Duration = Duration::from_secs(5);
-/// Time to the next reconciliation if a password comes from a user's Secret, since the operator does not watch those.
-const WITH_USER_PASSWORD: Duration = Duration::from_secs(60);
-/// The same while the operator lacks rights, since new rights cause no watch event.
-const WITHOUT_RIGHTS: Duration = Duration::from_secs(60);
-/// Time to the next reconciliation when nothing is missing.
-const AT_REST: Duration = Duration::from_secs(600);
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Applies while the app Secret or the members' settings are missing, since their creation triggers no watch
+/// event.
+const SHORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Applies if a password comes from a user's Secret, since the operator does not watch those.
+const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
+/// Applies while the operator lacks rights, since granting them triggers no watch event.
+const MISSING_RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
+const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot pass on roles and databases")]
+    #[error("an API request for roles and databases failed")]
     Call(#[from] CallError),
-    #[error("not done within {BOUND:?}")]
+    #[error("the reconciliation timed out after {RECONCILE_TIMEOUT:?}")]
     Timeout,
 }
 
-/// Reconciles the resources of the cluster that a watch event names. The controller calls this.
+/// The controller's entry point. Skips clusters that no resource refers to, and applies the timeout.
 pub(super) async fn reconcile(
     cluster: Arc<PartialObjectMeta<PostgresCluster>>,
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // The entry is removed before anything is read, because a resource that appears meanwhile adds it again.
+    // Remove the entry before reading anything, so that a resource that appears meanwhile adds it again.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
-    let result = tokio::time::timeout(BOUND, reconciliation).await.unwrap_or(Err(Error::Timeout));
+    let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
     if !matches!(result, Ok(None)) {
         context.referenced_clusters().entry(key).or_default().extend(from);
     }
@@ -63,8 +62,8 @@ pub(super) async fn reconcile(
     Ok(action.unwrap_or_else(Action::await_change))
 }
 
-/// Reconciles all resources of one cluster. `None` when no resource refers to the cluster any more. `from`
-/// has the namespaces of the resources that refer to it, whether the cluster allows them or not.
+/// Reconciles all resources of one cluster. Returns `None` if no resource refers to the cluster any more.
+/// `from` has the namespaces of the resources that refer to it, including namespaces that it does not allow.
 pub async fn reconcile_resources(
     context: &DatabasesContext,
     namespace: &str,
@@ -73,16 +72,17 @@ pub async fn reconcile_resources(
 ) -> Result<Option<Action>, Error> {
     let calls = &context.calls;
     let Some(cluster) = calls.get::<PostgresCluster>(namespace, name).await? else {
-        Box::pin(report_missing_cluster(context, namespace, name, from)).await?;
+        Box::pin(report_missing_cluster(calls, namespace, name, from)).await?;
         return Ok(Some(Action::await_change()));
     };
-    // This reads all namespaces that the cluster allows. A resource that is missing in one list for the
-    // leader would count as new in the next.
+    // Always read every allowed namespace. If a resource were missing from one list, the leader would treat
+    // it as new in the next.
     let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
     let (mut roles, mut databases, unreadable) =
         Box::pin(read_resources(calls, namespace, name, &from)).await?;
     if cluster.metadata.deletion_timestamp.is_some() {
-        // The deletion policy of the cluster decides about the data, so no role or database is dropped.
+        // The whole cluster is being deleted. Its own deletion policy decides about the data, so no role or
+        // database is dropped.
         remove_finalizers(calls, &resources(&roles, &databases)).await?;
         return Ok(Some(Action::await_change()));
     }
@@ -91,7 +91,8 @@ pub async fn reconcile_resources(
     remove_finalizers(calls, &retained).await?;
     roles.retain(|role| !is_retained(&Resource::of_role(role)));
     databases.retain(|database| !is_retained(&Resource::of_database(database)));
-    // Finalizers are set before anything that takes time or may fail, because the resource may be deleted next.
+    // Set finalizers before anything that is slow or may fail, because the resource may be deleted at any
+    // moment.
     for resource in resources(&roles, &databases).iter().filter(|resource| !resource.is_deleted()) {
         finalizer::set(calls, resource, resource.drops).await?;
     }
@@ -99,40 +100,32 @@ pub async fn reconcile_resources(
         return Ok(Some(Action::await_change()));
     }
     if !unreadable.is_empty() {
-        // The published list stays, because resources that are missing in it would count as new the next time.
+        // Keep the published list. If the unreadable resources were dropped from it, the leader would later
+        // treat them as new.
         let why = format!(
             "the operator may not read the roles and databases in {}, so it passes on none of this cluster: install it for that \
              namespace, too, or remove it from spec.databaseNamespaces of {name}",
             unreadable.join(", ")
         );
-        let refusal = ResourceOutcome::Refused(ResourceRefusal::new(reasons::NAMESPACE_NOT_READABLE, why));
-        for resource in resources(&roles, &databases) {
-            report_outcome(calls, &cluster, &resource, None, &refusal).await?;
-        }
-        return Ok(Some(Action::requeue(WITHOUT_RIGHTS)));
+        refuse_all(calls, name, &resources(&roles, &databases), reasons::NAMESPACE_NOT_READABLE, why).await?;
+        return Ok(Some(Action::requeue(MISSING_RIGHTS_INTERVAL)));
     }
     let existing = calls.get::<Secret>(namespace, &names::databases_secret(name)).await?;
-    let existing = match existing {
-        Some(secret) if !databases_secret::belongs_to(&secret, &cluster) => {
-            let why = format!(
-                "the Secret {} is another owner's; rename it, because the operator passes on roles and databases in it",
-                secret.name_any()
-            );
-            let refusal = ResourceOutcome::Refused(ResourceRefusal::new(reasons::NAME_TAKEN, why));
-            for resource in resources(&roles, &databases) {
-                report_outcome(calls, &cluster, &resource, None, &refusal).await?;
-            }
-            return Ok(Some(Action::requeue(AT_REST)));
-        }
-        existing => existing,
-    };
+    if let Some(secret) = existing.as_ref().filter(|secret| !databases_secret::belongs_to(secret, &cluster)) {
+        let why = format!(
+            "the Secret {} is another owner's; rename it, because the operator passes on roles and databases in it",
+            secret.name_any()
+        );
+        refuse_all(calls, name, &resources(&roles, &databases), reasons::NAME_TAKEN, why).await?;
+        return Ok(Some(Action::requeue(IDLE_INTERVAL)));
+    }
     if roles.is_empty() && databases.is_empty() {
         databases_secret::delete_list(calls, &cluster, existing.as_ref()).await?;
         return Ok(None);
     }
     let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
     let Some(address) = app.as_ref().and_then(ClusterAddress::from_app_secret) else {
-        return Ok(Some(Action::requeue(SOON)));
+        return Ok(Some(Action::requeue(SHORT_INTERVAL)));
     };
 
     let (wanted, requests) =
@@ -154,17 +147,17 @@ pub async fn reconcile_resources(
             }
             Err(refusal) => ResourceOutcome::Refused(refusal),
         };
-        report_outcome(calls, &cluster, &resource, secret, &outcome).await?;
+        report_outcome(calls, name, &resource, secret, &outcome).await?;
     }
     let has_user_password = roles.iter().any(|role| role.spec.password_secret.is_some());
     Ok(Some(Action::requeue(match (published, has_user_password) {
-        (false, _) => SOON,
-        (true, true) => WITH_USER_PASSWORD,
-        (true, false) => AT_REST,
+        (false, _) => SHORT_INTERVAL,
+        (true, true) => USER_PASSWORD_INTERVAL,
+        (true, false) => IDLE_INTERVAL,
     })))
 }
 
-/// Ends the deletion of a resource whose role or database was dropped, and deletes the Secret of a role.
+/// Completes the deletion of a resource whose role or database was dropped, and deletes a role's Secret.
 async fn finish_deletion(calls: &Calls, resource: &Resource) -> Result<(), CallError> {
     if resource.kind == Kind::Role {
         let namespace = resource.metadata.namespace.as_deref().unwrap_or_default();
@@ -177,7 +170,7 @@ async fn finish_deletion(calls: &Calls, resource: &Resource) -> Result<(), CallE
     finalizer::set(calls, resource, false).await
 }
 
-/// Ends the deletion of resources whose roles and databases stay.
+/// Lets Kubernetes finish deleting these resources without dropping their roles and databases.
 async fn remove_finalizers(calls: &Calls, resources: &[Resource]) -> Result<(), CallError> {
     for resource in resources.iter().filter(|resource| resource.is_deleted()) {
         finalizer::set(calls, resource, false).await?;
@@ -185,9 +178,9 @@ async fn remove_finalizers(calls: &Calls, resources: &[Resource]) -> Result<(), 
     Ok(())
 }
 
-/// Reads the resources of one cluster, and returns the namespaces that the operator may not read as well. The
-/// oldest resource comes first, because it keeps its name when another one requests the same. Deleted
-/// resources are included while their role or database has to be dropped.
+/// Returns the roles and databases of one cluster, and the namespaces that the operator may not read.
+/// Resources are sorted oldest first, because the oldest wins if several request the same name. A deleted
+/// resource is included until its role or database has been dropped.
 async fn read_resources(
     calls: &Calls,
     namespace: &str,
@@ -228,41 +221,45 @@ fn resources(roles: &[PostgresRole], databases: &[PostgresDatabase]) -> Vec<Reso
     roles.iter().map(Resource::of_role).chain(databases.iter().map(Resource::of_database)).collect()
 }
 
-/// Reports in resources that their cluster does not exist.
+/// Writes into the status of each resource that its cluster does not exist.
 async fn report_missing_cluster(
-    context: &DatabasesContext,
+    calls: &Calls,
     namespace: &str,
     name: &str,
     from: &BTreeSet<String>,
 ) -> Result<(), CallError> {
-    let (roles, databases, _) = read_resources(&context.calls, namespace, name, from).await?;
+    let (roles, databases, _) = read_resources(calls, namespace, name, from).await?;
     let why = format!(
         "there is no PostgresCluster {name} in the namespace {namespace}; make it, or correct spec.cluster"
     );
-    let outcome = ResourceOutcome::Refused(ResourceRefusal::new(reasons::CLUSTER_NOT_FOUND, why));
     let (deleted, kept): (Vec<_>, Vec<_>) =
         resources(&roles, &databases).into_iter().partition(Resource::is_deleted);
-    remove_finalizers(&context.calls, &deleted).await?;
-    for resource in kept {
-        let status = conditions::status(&resource, name, None, &outcome, Timestamp::now());
-        write_status(&context.calls, &resource, &status).await?;
+    remove_finalizers(calls, &deleted).await?;
+    refuse_all(calls, name, &kept, reasons::CLUSTER_NOT_FOUND, why).await
+}
+
+async fn refuse_all(
+    calls: &Calls,
+    cluster: &str,
+    resources: &[Resource],
+    reason: &'static str,
+    why: String,
+) -> Result<(), CallError> {
+    let outcome = ResourceOutcome::Refused(ResourceRefusal::new(reason, why));
+    for resource in resources {
+        report_outcome(calls, cluster, resource, None, &outcome).await?;
     }
     Ok(())
 }
 
+/// Computes the status of a resource and writes it if it has changed.
 async fn report_outcome(
     calls: &Calls,
-    cluster: &PostgresCluster,
+    cluster: &str,
     resource: &Resource,
     secret: Option<String>,
     outcome: &ResourceOutcome<'_>,
 ) -> Result<(), CallError> {
-    let status = conditions::status(resource, &cluster.name_any(), secret, outcome, Timestamp::now());
-    write_status(calls, resource, &status).await
-}
-
-/// Writes the status if it has changed.
-async fn write_status(calls: &Calls, resource: &Resource, status: &ObjectStatus) -> Result<(), CallError> {
     async fn apply<K>(calls: &Calls, resource: &Resource, status: &ObjectStatus) -> Result<(), CallError>
     where
         K: kube::Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
@@ -277,6 +274,7 @@ async fn write_status(calls: &Calls, resource: &Resource, status: &ObjectStatus)
         .into_request_partial();
         calls.apply_status(FieldManager::OPERATOR_STATUS, &object, status).await.map(drop)
     }
+    let status = &conditions::status(resource, cluster, secret, outcome, Timestamp::now());
     if resource.status == *status {
         return Ok(());
     }

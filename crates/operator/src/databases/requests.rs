@@ -1,4 +1,4 @@
-//! Makes the list of roles and databases that the leader of a cluster gets.
+//! Builds the list of roles and databases that the leader of a cluster gets.
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
@@ -13,32 +13,32 @@ use kubernetes::{CallError, Calls, FieldManager};
 use super::{
     databases_secret::digest_of,
     login_secret::{self, ClusterAddress},
-    resource::{Names, Resource, ResourceRefusal},
+    resource::{RequestedNames, Resource, ResourceRefusal},
 };
 
 /// The part of the list that comes from one resource.
 pub(super) struct ResourceRequest {
     pub(super) resource: Resource,
-    /// The Secret of a role that logs in.
+    /// The name of the Secret, if the resource is a role that can log in.
     pub(super) secret: Option<String>,
     /// The digest of the requested role or database, or why the resource is refused.
     pub(super) digest: Result<String, ResourceRefusal>,
 }
 
-/// Makes the list, and writes the Secrets of the roles.
+/// Builds the list, and writes the Secrets of the roles.
 pub(super) async fn gather_requests(
     calls: &Calls,
     cluster: &PostgresCluster,
     (roles, databases): (&[PostgresRole], &[PostgresDatabase]),
     address: &ClusterAddress,
 ) -> Result<(WantedObjects, Vec<ResourceRequest>), CallError> {
-    let mut names = Names::default();
+    let mut names = RequestedNames::default();
     let mut wanted = WantedObjects { format: FORMAT, ..WantedObjects::default() };
     let mut all = Vec::new();
     for role in roles {
         let resource = Resource::of_role(role);
         let requested = match names.check(cluster, &resource) {
-            _ if resource.is_deleted() => Ok(dropped_role(&resource)),
+            _ if resource.is_deleted() => Ok(role_request(&resource, false, None, Vec::new())),
             Ok(()) => wanted_role(calls, role, &resource, address).await?,
             Err(refusal) => Err(refusal),
         };
@@ -87,8 +87,9 @@ fn wanted_database(
     wanted
 }
 
-/// Identifies a resource to the leader. Only a resource in the cluster's own namespace may take over a role
-/// or database that exists, because users who write there can usually read the superuser's Secret anyway.
+/// Identifies a resource to the leader. Only a resource in the cluster's own namespace may adopt an existing
+/// role or database, because users who can write to that namespace can usually read the superuser's Secret
+/// anyway.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),
@@ -98,9 +99,9 @@ fn mark(resource: &Resource) -> Mark {
     }
 }
 
-/// The UID of the PostgresRole that owns a database in another namespace than the cluster's. It must exist in
-/// the same namespace, because users may neither give rights to a foreign role nor create extensions in its
-/// name.
+/// Returns the UID of the PostgresRole that owns a database from outside the cluster's namespace. The role
+/// must be in the database's namespace. Otherwise users could give rights to another tenant's role, or create
+/// extensions in its name.
 fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<String, ResourceRefusal> {
     let owner = &database.spec.owner;
     let same = |role: &&PostgresRole| {
@@ -116,66 +117,58 @@ fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<Strin
     roles.iter().find(same).and_then(kube::ResourceExt::uid).ok_or_else(refusal)
 }
 
-/// The request to drop a role.
-fn dropped_role(resource: &Resource) -> WantedRole {
-    let mut wanted = WantedRole {
-        mark: mark(resource),
-        name: resource.name.clone(),
-        login: false,
-        password: None,
-        member_of: Vec::new(),
-    };
-    wanted.mark.digest = digest_of(&wanted);
-    wanted
-}
-
-/// The request to create a role. The Secret of a role that logs in is written first, so that no password is lost.
+/// Builds the request to create a role. For a role that can log in, this first writes the Secret, so that the
+/// password is stored before the leader sets it.
 async fn wanted_role(
     calls: &Calls,
     role: &PostgresRole,
     resource: &Resource,
     address: &ClusterAddress,
 ) -> Result<Result<WantedRole, ResourceRefusal>, CallError> {
-    let mut wanted = WantedRole {
-        mark: mark(resource),
-        name: resource.name.clone(),
-        login: role.spec.login,
-        password: None,
-        member_of: role.spec.member_of.clone(),
-    };
-    if let Some(why) = wanted.member_of.iter().find_map(|group| group_refusal(group)) {
+    let member_of = role.spec.member_of.clone();
+    if let Some(why) = member_of.iter().find_map(|group| group_refusal(group)) {
         return Ok(Err(ResourceRefusal::new(reasons::REFUSED, why)));
     }
-    if resource.foreign && !wanted.member_of.is_empty() {
+    if resource.foreign && !member_of.is_empty() {
         let why = "spec.memberOf: only a PostgresRole in the cluster's own namespace may have the rights of other roles; \
                    remove it";
         return Ok(Err(ResourceRefusal::new(reasons::REFUSED, why)));
     }
-    if role.spec.login {
-        let namespace = role.namespace().unwrap_or_default();
-        let user_password = match &role.spec.password_secret {
-            None => None,
-            Some(key) => {
-                let secret = calls.get::<Secret>(&namespace, &key.name).await?;
-                match login_secret::user_password(&key.name, &key.key, secret.as_ref()) {
-                    Ok(password) => Some(password),
-                    Err(refusal) => return Ok(Err(refusal)),
-                }
-            }
-        };
-        let generated = user_password.is_none();
-        let existing = calls.get::<Secret>(&namespace, &names::login_secret(&role.name_any())).await?;
-        let (secret, verifier) =
-            match login_secret::build_secret(role, &resource.name, existing.as_ref(), user_password, address)
-            {
-                Ok(made) => made,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
-        if !login_secret::is_current(existing.as_ref(), &secret) {
-            calls.apply(FieldManager::OPERATOR, &secret).await?;
-        }
-        wanted.password = Some(WantedPassword { verifier, generated });
+    if !role.spec.login {
+        return Ok(Ok(role_request(resource, false, None, member_of)));
     }
+    let namespace = role.namespace().unwrap_or_default();
+    let user_password = match &role.spec.password_secret {
+        None => None,
+        Some(key) => {
+            let secret = calls.get::<Secret>(&namespace, &key.name).await?;
+            match login_secret::user_password(&key.name, &key.key, secret.as_ref()) {
+                Ok(password) => Some(password),
+                Err(refusal) => return Ok(Err(refusal)),
+            }
+        }
+    };
+    let generated = user_password.is_none();
+    let existing = calls.get::<Secret>(&namespace, &names::login_secret(&role.name_any())).await?;
+    let (secret, verifier) =
+        match login_secret::build_secret(role, &resource.name, existing.as_ref(), user_password, address) {
+            Ok(made) => made,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+    if !login_secret::is_current(existing.as_ref(), &secret) {
+        calls.apply(FieldManager::OPERATOR, &secret).await?;
+    }
+    Ok(Ok(role_request(resource, true, Some(WantedPassword { verifier, generated }), member_of)))
+}
+
+fn role_request(
+    resource: &Resource,
+    login: bool,
+    password: Option<WantedPassword>,
+    member_of: Vec<String>,
+) -> WantedRole {
+    let mut wanted =
+        WantedRole { mark: mark(resource), name: resource.name.clone(), login, password, member_of };
     wanted.mark.digest = digest_of(&wanted);
-    Ok(Ok(wanted))
+    wanted
 }

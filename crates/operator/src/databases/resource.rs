@@ -1,4 +1,4 @@
-//! PostgresRoles and PostgresDatabases of one cluster as they are read, and which of them are refused.
+//! A common view of PostgresRoles and PostgresDatabases, and the checks of their names and namespaces.
 
 use std::collections::HashMap;
 
@@ -11,14 +11,14 @@ use api::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
 
-/// The common part of both kinds.
+/// The fields that PostgresRoles and PostgresDatabases have in common.
 #[derive(Clone, Debug)]
 pub(super) struct Resource {
     pub(super) kind: Kind,
     pub(super) metadata: ObjectMeta,
     /// The name in PostgreSQL.
     pub(super) name: String,
-    /// The resource is in another namespace than its cluster.
+    /// The resource is not in its cluster's namespace.
     pub(super) foreign: bool,
     /// The role or database is dropped when the resource is deleted.
     pub(super) drops: bool,
@@ -48,7 +48,6 @@ impl Resource {
         }
     }
 
-    /// Whether a user has deleted the resource.
     pub(super) fn is_deleted(&self) -> bool {
         self.metadata.deletion_timestamp.is_some()
     }
@@ -57,7 +56,7 @@ impl Resource {
         self.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    /// The name of the resource. `name` is the name in PostgreSQL.
+    /// The name in Kubernetes, whereas the field `name` is the name in PostgreSQL.
     pub(super) fn object_name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
@@ -67,7 +66,7 @@ fn is_foreign(metadata: &ObjectMeta, cluster: &ClusterReference) -> bool {
     cluster.namespace.is_some() && cluster.namespace != metadata.namespace
 }
 
-/// Why a resource is not passed on.
+/// Why a resource is not forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResourceRefusal {
     pub(super) reason: &'static str,
@@ -80,12 +79,13 @@ impl ResourceRefusal {
     }
 }
 
-/// The names that resources have requested so far, and by which one. The oldest resource is checked first.
+/// Maps each requested name to the resource that requested it first. Callers check the oldest resource first.
 #[derive(Debug, Default)]
-pub(super) struct Names(HashMap<(Kind, String), String>);
+pub(super) struct RequestedNames(HashMap<(Kind, String), String>);
 
-impl Names {
-    /// Refuses a name that is reserved or that another resource has requested.
+impl RequestedNames {
+    /// Refuses a resource if its namespace is not allowed, its name is reserved or taken, or the list is
+    /// full.
     pub(super) fn check(
         &mut self,
         cluster: &PostgresCluster,

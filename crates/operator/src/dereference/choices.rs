@@ -1,43 +1,41 @@
-//! What the operator chose for fields that a user left out (K24), stored where members cannot write.
+//! The values that the operator chose for fields that the user left out (K24).
 //!
-//! Members may patch the status of their cluster, so `status.pinned` only reports the choices: a member that
-//! was taken over must not choose the images of the next roll-out. They are stored beside the remembered pod
-//! templates, in a ConfigMap that no Role of a member names, and are written before the StatefulSet that is
-//! built from them.
+//! The choices are stored with the remembered pod templates, in a ConfigMap that members cannot access, and
+//! are written before the StatefulSet that is built from them. `status.pinned` only reports them: members may
+//! patch the status, and a compromised member must not be able to choose the images of the next roll-out.
 
 use api::{Pinned, SuperuserLogin};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 
-/// The key in the ConfigMap.
 const KEY: &str = "choices.json";
 
-/// Grows with each release whose agent supports more of the spec. Revision 0 ignores `backup`, `bootstrap.restore`, `tls`,
-/// `services.ipFamilyPolicy` and `postgres.superuserLogin`.
+/// Increases with each release whose agent supports more of the spec. Revision 0 ignores `backup`,
+/// `bootstrap.restore`, `tls`, `services.ipFamilyPolicy` and `postgres.superuserLogin`.
 pub const AGENT_REVISION: u32 = 1;
 
-/// A new field needs a default for clusters whose stored choices lack it.
+/// This is stored as JSON, so a new field needs a serde default for existing clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Choices {
     /// Major version of PostgreSQL.
     pub version: i32,
-    /// The operator's image of PostgreSQL that is used without `spec.image`. It follows the operator's
-    /// default image when [`crate::validate::image_update`] allows that, and is stored so that a roll-out
-    /// that has begun goes on.
+    /// The PostgreSQL image to use if `spec.image` is not set. It follows the operator's default image when
+    /// [`crate::validate::image_update`] allows that. It is stored so that a roll-out continues once it has
+    /// begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image of the agent. It changes only when members are replaced anyway, so that an upgrade of the
     /// operator restarts no database (K12).
     pub agent_image: String,
-    /// From where the superuser logs in. Clusters that are older than this choice keep the network.
+    /// From where the superuser may log in. Clusters that predate this field keep their network login.
     #[serde(default)]
     pub superuser_login: SuperuserLogin,
     /// The [`AGENT_REVISION`] of that agent.
     #[serde(default)]
     pub agent_revision: u32,
-    /// Whether the platform assigns user and groups in place of the spec's default ones. This stays as it was when the
-    /// data was created, because PostgreSQL must own its files.
+    /// Whether the platform (OpenShift) assigns the user and groups instead of the spec's defaults. This
+    /// never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assigned_user: bool,
 }
@@ -48,7 +46,7 @@ impl Choices {
         serde_json::from_str(map.data.as_ref()?.get(KEY)?).ok()
     }
 
-    /// The entry of the ConfigMap.
+    /// The key and value to store in the ConfigMap.
     pub fn to_data(&self) -> Option<(String, String)> {
         Some((KEY.to_owned(), serde_json::to_string(self).ok()?))
     }

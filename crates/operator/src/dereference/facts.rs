@@ -1,7 +1,8 @@
-//! What the observed objects mean for the members of a cluster. The plan decides on these facts alone.
+//! Condenses the observed objects into facts about the members. The plan is based on these facts alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -18,86 +19,80 @@ use kubernetes::{
     pods::PodFacts,
 };
 
-use super::{objects::ObservedObjects, obstacle::Obstacle};
+use super::{objects::ObservedObjects, obstacle::PodObstacle};
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterFacts {
-    /// Name of the cluster.
     pub cluster: String,
     /// How many members the user wants; 0 stops the cluster.
     pub instances: u32,
-    /// The members that the settings name, while `instances` is 0.
+    /// The members in the current settings. This is only needed while `instances` is 0.
     pub planned_members: BTreeSet<String>,
     /// How many replicas the StatefulSet has; `None` when there is none.
     pub replicas: Option<u32>,
     /// Members by pod name.
     pub members: BTreeMap<String, MemberFacts>,
     /// Why Kubernetes does not create the pods that are missing, by pod name.
-    pub refused_pods: BTreeMap<String, Obstacle>,
+    pub refused_pods: BTreeMap<String, PodObstacle>,
     /// The leader in the record; `None` when there is none or the record is not known.
     pub leader: Option<String>,
     /// Whether that leader accepts writes.
     pub writable: bool,
     /// Whether the record is known and says that there never was data.
     pub uninitialised: bool,
-    /// Members in any electorate of the record.
+    /// The members in any electorate of the record. An electorate is a set of standbys that acknowledge
+    /// commits.
     pub in_any_electorate: BTreeSet<String>,
-    /// Names every member and former member with a volume if the record is unknown, because any of them may have the
-    /// newest data. Empty otherwise.
+    /// If the record is unknown, every current or former member with a volume, because any of them may have
+    /// the newest data. Empty otherwise.
     pub unrecorded_copies: BTreeSet<String>,
-    /// Members in the electorate in force.
+    /// The members in the newest electorate, or the streaming standbys in asynchronous mode.
     pub in_current_electorate: BTreeSet<String>,
-    /// Acknowledgements that the electorate in force needs.
+    /// How many acknowledgements a commit needs from the newest electorate.
     pub acks: u32,
-    /// What the primary does without enough standbys.
+    /// What the primary does when too few standbys are available.
     pub when_short: WhenShort,
-    /// After how long without a node a member's volume is given up; `None` for never.
+    /// How long a pod may stay unscheduled before its volume is deleted. `None` means forever.
     pub replace_after: Option<Duration>,
-    /// For each member that exists or should: the digest of the certificates that it uses, as it reported.
+    /// The digest of its certificates that each existing or expected member has reported.
     pub certificates: BTreeMap<String, Option<String>>,
     /// Zones of the members' nodes, as far as the operator may read them.
     pub zones: BTreeMap<String, String>,
-    /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, a change that was taken
-    /// back is tried again.
+    /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, a template
+    /// that was rolled back is tried again.
     pub references: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent observations of one member, not a state")]
 pub struct MemberFacts {
-    /// UID of its pod.
     pub uid: String,
-    /// Hash of the template that its pod was made from; `None` when `kubectl rollout restart` asks for another pod.
+    /// The hash of the pod's template, or `None` if `kubectl rollout restart` has requested a new pod.
     pub hash: Option<String>,
     pub ready: bool,
-    /// Its pod is being deleted.
     pub terminating: bool,
-    /// How long ago its deletion was requested.
+    /// How long ago the pod's deletion was requested.
     pub terminating_for: Duration,
-    /// No container but init containers ever ran, so that replacing the pod loses nothing.
+    /// At most init containers have run, so replacing the pod loses nothing.
     pub never_started: bool,
-    /// What keeps its pod from becoming ready.
-    pub obstacle: Option<Obstacle>,
-    /// Age of its pod.
+    /// What keeps the pod from becoming ready.
+    pub obstacle: Option<PodObstacle>,
     pub age: Duration,
-    /// How long its container has run since the pod was last ready.
+    /// How long the PostgreSQL container has been running while the pod is unready.
     pub unready_for: Duration,
-    /// Its agent reports that a long replay, rewind or clone advances.
+    /// The agent reports progress in a long replay, rewind or clone.
     pub recovering: bool,
-    /// The scheduler found no node for its pod.
+    /// The scheduler found no node for the pod.
     pub unscheduled: bool,
-    /// The claim of its volume.
     pub claim: Option<ClaimFacts>,
-    /// Whether parameters wait for a restart, as the leader reports; `None` when the member did not say, for
-    /// example while it restarts.
+    /// Whether changed parameters need a restart, according to the status. `None` if the member has not
+    /// reported that for the current spec, for example while it restarts.
     pub pending_restart: Option<bool>,
 }
 
-/// The claim of a member's volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimFacts {
     pub uid: String,
-    /// The claim is being deleted.
     pub terminating: bool,
     /// The claim has a volume.
     pub bound: bool,
@@ -112,11 +107,11 @@ pub enum VolumeLocation {
     /// Any node can use the volume, or the operator could not find out.
     #[default]
     Anywhere,
-    /// Only this node can, and it exists.
+    /// Only this node can use the volume, and the node exists.
     On(String),
-    /// Only this node can, and it is gone.
+    /// The volume's node is gone.
     Gone(String),
-    /// Only this node can, and an administrator declared it out of service.
+    /// An administrator has declared the volume's node out of service.
     OutOfService(String),
 }
 
@@ -132,10 +127,7 @@ impl VolumeLocation {
 
     /// Whether the only node that can use the volume will not come back.
     pub fn is_lost(&self) -> bool {
-        match self {
-            Self::Gone(_) | Self::OutOfService(_) => true,
-            Self::Anywhere | Self::On(_) => false,
-        }
+        matches!(self, Self::Gone(_) | Self::OutOfService(_))
     }
 }
 
@@ -149,7 +141,7 @@ impl ClusterFacts {
         };
         let current = electorates.last();
         let in_current_electorate = match record {
-            Some(record) if record.lease_millis.is_some() => streaming_standbys(cluster, record),
+            Some(record) if record.has_lease() => streaming_standbys(cluster, record),
             _ => current.map(names_in).unwrap_or_default().into_iter().collect(),
         };
         let replicas = observed
@@ -168,7 +160,7 @@ impl ClusterFacts {
             replicas,
             writable: is_writable(cluster, observed, &members),
             members,
-            refused_pods: refused.map(|(pod, why)| (pod.clone(), Obstacle::of_refused_pod(why))).collect(),
+            refused_pods: refused.map(|(pod, why)| (pod.clone(), PodObstacle::of_refused_pod(why))).collect(),
             leader: record.and_then(|record| record.leader.as_ref()).map(|leader| leader.name.0.clone()),
             uninitialised: record.is_some_and(|record| record.phase == ha::Phase::Uninitialised),
             in_any_electorate: electorates.iter().flat_map(names_in).collect(),
@@ -185,27 +177,34 @@ impl ClusterFacts {
     }
 
     /// What keeps members from becoming ready, by pod name.
-    pub fn obstacles(&self) -> impl Iterator<Item = (&str, &Obstacle)> {
+    pub fn obstacles(&self) -> impl Iterator<Item = (&str, &PodObstacle)> {
         let of_members =
             self.members.iter().filter_map(|(pod, member)| Some((pod, member.obstacle.as_ref()?)));
         of_members.chain(&self.refused_pods).map(|(pod, obstacle)| (pod.as_str(), obstacle))
     }
 
-    /// What keeps a member from becoming ready.
-    pub fn obstacle(&self, pod: &str) -> Option<&Obstacle> {
+    pub fn obstacle(&self, pod: &str) -> Option<&PodObstacle> {
         self.obstacles().find(|(name, _)| *name == pod).map(|(_, obstacle)| obstacle)
+    }
+
+    pub fn pod_names(&self, ordinals: Range<u32>) -> impl Iterator<Item = String> {
+        ordinals.map(|ordinal| names::pod(&self.cluster, ordinal))
+    }
+
+    pub fn is_ready(&self, pod: &str) -> bool {
+        self.members.get(pod).is_some_and(|member| member.ready)
     }
 
     /// Names of the pods that should exist and are not ready.
     pub fn missing_members(&self) -> Vec<String> {
-        (0..self.instances)
-            .map(|ordinal| names::pod(&self.cluster, ordinal))
+        self.pod_names(0..self.instances)
             .filter(|pod| !self.members.get(pod).is_some_and(|member| member.ready && !member.terminating))
             .collect()
     }
 }
 
-/// The hash of the template that a pod or StatefulSet was made from. [`crate::build::pod::template`] writes it.
+/// The hash of the template that a pod or StatefulSet was made from. [`crate::build::pod::template`] writes
+/// it.
 pub fn template_hash(metadata: Option<&ObjectMeta>) -> Option<&str> {
     metadata?.annotations.as_ref()?.get(TEMPLATE_HASH).map(String::as_str)
 }
@@ -218,8 +217,8 @@ pub fn is_unscheduled(pod: &Pod) -> bool {
     !assigned && conditions.into_iter().flatten().any(refused)
 }
 
-/// Whether the leader is ready, and `pgwrite` leads to it in the record's epoch. A leader opens that route only after a
-/// write of its own has succeeded (§4 step 8).
+/// Whether the leader is ready and `pgwrite` routes to it in the record's epoch. A leader publishes that
+/// route only after a write of its own has succeeded (§4 step 8).
 fn is_writable(
     cluster: &PostgresCluster,
     observed: &ObservedObjects,
@@ -229,7 +228,7 @@ fn is_writable(
     let Some(leader) = &record.leader else { return false };
     let service = cluster.spec.services.write_name(&cluster.name_any());
     let is_open = |family| {
-        observed.slice(&slice_name(&service, family)).is_some_and(|slice| {
+        observed.slices.get(&slice_name(&service, family)).is_some_and(|slice| {
             slice.epoch == Some(record.epoch)
                 && slice.endpoints.iter().any(|(uid, _)| uid.as_deref() == Some(leader.pod_uid.as_str()))
         })
@@ -239,8 +238,9 @@ fn is_writable(
     is_ready && (is_open(IpFamily::V4) || is_open(IpFamily::V6))
 }
 
-/// The standbys with a current copy in asynchronous mode, which records no electorate: those that the leader
-/// of this very epoch sees streaming. The report of an earlier leader proves nothing.
+/// Returns the standbys that the leader of the current epoch reports as streaming. Asynchronous mode records
+/// no standbys in the electorate, so these count as current copies instead. A report from an earlier leader
+/// may be out of date and is ignored.
 fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSet<String> {
     let Some(status) = &cluster.status else { return BTreeSet::new() };
     let leader = record.leader.as_ref().map(|leader| leader.name.0.as_str());
@@ -273,7 +273,6 @@ fn claim_facts(observed: &ObservedObjects, pod: &str) -> Option<ClaimFacts> {
     })
 }
 
-/// Whether a claim has a volume.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())
 }
@@ -295,8 +294,8 @@ fn zones(observed: &ObservedObjects) -> BTreeMap<String, String> {
     observed.pods.iter().filter_map(zone).collect()
 }
 
-/// What each member last reported. The report counts also while its pod is gone, because the member starts
-/// with the certificates on its volume.
+/// The certificate digest that each member last reported. A report still counts while the pod is gone,
+/// because the member starts with the certificates on its volume.
 fn reported_certificates(
     cluster: &PostgresCluster,
     replicas: Option<u32>,
@@ -315,16 +314,16 @@ fn reported_certificates(
 
 /// The annotation in which `kubectl rollout restart` writes the time. Kubernetes copies it to new pods.
 const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
-/// How old a restart may be that `kubectl` asked for. Earlier versions of the operator ignored it, and an upgrade must
-/// not restart members for something that nobody expects any more.
-const RESTART_COUNTS_FOR: SignedDuration = SignedDuration::from_hours(24);
+/// Older restart requests are ignored. Earlier versions of the operator ignored this annotation altogether,
+/// and an upgrade must not restart members for a long-forgotten request.
+const MAX_RESTART_REQUEST_AGE: SignedDuration = SignedDuration::from_hours(24);
 
-/// When `kubectl rollout restart` asked for new pods.
+/// The timestamp of a recent `kubectl rollout restart`, if there was one.
 fn requested_restart(observed: &ObservedObjects, now: Timestamp) -> Option<&String> {
     let template = &observed.stateful_set.as_ref()?.spec.template;
     let text = template.metadata.as_ref()?.annotations.as_ref()?.get(KUBECTL_RESTARTED_AT)?;
     let at: Timestamp = text.parse().ok()?;
-    (now.duration_since(at) < RESTART_COUNTS_FOR).then_some(text)
+    (now.duration_since(at) < MAX_RESTART_REQUEST_AGE).then_some(text)
 }
 
 fn member_facts(
@@ -343,9 +342,9 @@ fn member_facts(
             let age = pod.metadata.creation_timestamp.as_ref().map_or(Duration::ZERO, since);
             let ready = seen.ready == Some(true) && !seen.finished;
             let report = reported.iter().find(|member| member.name == seen.name);
-            // A report about an older spec says nothing about its parameters now. Agents that are older than
-            // `observedGeneration` do not send it; their reports count, because an upgrade of the operator
-            // does not replace them.
+            // Ignore a report about an older spec, because the parameters may have changed since. Old agents
+            // do not send `observedGeneration`. Their reports must count, because an operator upgrade does
+            // not replace them.
             let pending = report
                 .filter(|member| {
                     member.observed_generation.is_none_or(|seen| Some(seen) >= cluster.metadata.generation)
@@ -362,7 +361,7 @@ fn member_facts(
                 terminating_for: deletion_requested_at(pod).as_ref().map_or(Duration::ZERO, since),
                 never_started: pod.status.as_ref().and_then(|status| status.phase.as_deref())
                     == Some("Pending"),
-                obstacle: (!ready).then(|| Obstacle::find(pod, age, observed)).flatten(),
+                obstacle: (!ready).then(|| PodObstacle::find(pod, age, observed)).flatten(),
                 age,
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),
@@ -381,7 +380,8 @@ fn deletion_requested_at(pod: &Pod) -> Option<Time> {
     pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok().map(Time)
 }
 
-/// Since when the container of PostgreSQL runs in an unready pod; `None` when it does not run.
+/// The later of the PostgreSQL container's start and the pod's last readiness change, or `None` if the
+/// container is not running.
 fn unready_since(pod: &Pod) -> Option<&Time> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|it| it.name == names::CONTAINER)?;

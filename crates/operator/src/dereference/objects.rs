@@ -24,7 +24,6 @@ use crate::host_access::host_access;
 pub struct ObservedObjects {
     /// The record (leader, epoch and electorates), which is stored on the Lease.
     pub record: RecordRead,
-    /// The StatefulSet of the default pool.
     pub stateful_set: Option<StatefulSet>,
     pub pods: Vec<Pod>,
     /// Volume claims of members and of former members.
@@ -40,38 +39,36 @@ pub struct ObservedObjects {
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// For each claim whose member no node takes: the only host that can use the volume, and that host's
-    /// node. A host is known by its label, which may differ from the node's name.
+    /// For the claim of each unscheduled pod: the only host that can use the volume, and that host's node. A
+    /// host is identified by a label, whose value may differ from the node's name.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest warning of Kubernetes about each pod that is missing or does not start, by the pod's name.
     pub warnings: BTreeMap<String, String>,
-    /// Which versions the ConfigMaps and Secrets have that `spec.podTemplate` names.
+    /// The resourceVersions of the ConfigMaps and Secrets that `spec.podTemplate` refers to.
     pub references: String,
     /// The ConfigMap in which the operator stores pod templates and choices. Members cannot write it.
     pub templates: Option<ConfigMap>,
     /// The settings of the members. They are only read to derive choices that are not stored, and to know the
     /// members of a stopped cluster.
     pub settings: Option<ConfigMap>,
-    /// The EndpointSlices that this project writes.
-    pub slices: Vec<SliceState>,
-    /// Names of `slices`, in the same order.
-    pub slice_names: Vec<String>,
+    /// The EndpointSlices with the cluster's label, by name.
+    pub slices: BTreeMap<String, SliceState>,
 }
 
 /// The Secrets of the certificate authority and of the certificates that it signs.
 #[derive(Clone, Debug, Default)]
 pub struct CertificateSecrets {
     pub authority: Option<Secret>,
-    /// The certificate that PostgreSQL shows to clients.
+    /// The certificate that PostgreSQL presents to clients.
     pub server: Option<Secret>,
-    /// The certificate that agents show to each other.
+    /// The certificate that agents present to each other.
     pub peer: Option<Secret>,
     /// The certificate with which standbys log in for replication.
     pub client: Option<Secret>,
 }
 
 impl CertificateSecrets {
-    /// The certificates without the authority, by the words that members use for them.
+    /// The leaf certificates, each with the name that members use for it.
     pub fn leaves(&self) -> [(&'static str, Option<&Secret>); 3] {
         [("server", self.server.as_ref()), ("client", self.client.as_ref()), ("peer", self.peer.as_ref())]
     }
@@ -86,34 +83,21 @@ impl ObservedObjects {
         MemberSettings::from_json(self.settings.as_ref()?.data.as_ref()?.get(names::SETTINGS_KEY)?).ok()
     }
 
-    pub fn slice(&self, name: &str) -> Option<&SliceState> {
-        self.slice_names.iter().position(|there| there == name).and_then(|index| self.slices.get(index))
-    }
-
     /// The record, unless it is missing, damaged or could not be read.
     pub fn known_record(&self) -> Option<&ha::Record> {
-        match &self.record {
-            RecordRead::Known(snapshot) => Some(snapshot.record()),
-            RecordRead::Missing
-            | RecordRead::Awaited(_)
-            | RecordRead::Tampered { .. }
-            | RecordRead::Unknown { .. } => None,
-        }
+        let RecordRead::Known(snapshot) = &self.record else { return None };
+        Some(snapshot.record())
     }
 
-    /// The object that a known record is stored on.
+    /// The Lease, if the record on it is known.
     pub fn lease(&self) -> Option<&Lease> {
-        match &self.record {
-            RecordRead::Known(snapshot) => Some(snapshot.lease()),
-            RecordRead::Missing
-            | RecordRead::Awaited(_)
-            | RecordRead::Tampered { .. }
-            | RecordRead::Unknown { .. } => None,
-        }
+        let RecordRead::Known(snapshot) = &self.record else { return None };
+        Some(snapshot.lease())
     }
 
-    /// Whether the cluster cannot have data yet. Only then does the operator create a record: beside volumes,
-    /// a missing record is a lost one, which [`crate::lost_record`] or people put back (K15).
+    /// Whether the cluster certainly has no data yet. Only then does the operator create a record. If volumes
+    /// exist, a missing record was lost, and [`crate::lost_record`] or an administrator must restore it
+    /// (K15).
     pub fn is_new_cluster(&self) -> bool {
         matches!(self.record, RecordRead::Missing) && self.claims.is_empty() && self.stateful_set.is_none()
     }
@@ -133,17 +117,17 @@ impl ObservedObjects {
         data.map(TemplateMemory::from_data).unwrap_or_default()
     }
 
-    /// The pod of the last template with which every member was ready.
+    /// The pod spec of the last template with which every member was ready.
     pub fn last_good_pod(&self) -> Option<PodSpec> {
         self.template_memory().last_good?.spec
     }
 
-    /// Forgets the last good template if its pods could reach their node and the members cannot: anybody who
-    /// may write ConfigMaps could have put it there.
+    /// Discards the last good template if it has access to the node that the running members lack. Any user
+    /// who may write ConfigMaps could have planted it.
     pub fn forget_untrusted_template(&mut self) {
         let Some(last_good) = self.template_memory().last_good else { return };
         let in_force = self.stateful_set.as_ref().map(|set| set.spec.template.clone());
-        // While a StatefulSet is replaced, only its pods exist.
+        // Check the pods, too, because the StatefulSet is missing while it is being recreated.
         let of_pods = self
             .pods
             .iter()

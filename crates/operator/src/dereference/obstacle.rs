@@ -1,7 +1,7 @@
 //! Finds out why a member's pod is not ready, and whether its template is the cause.
 //!
-//! A pod that waits for a node, a volume or an image is not broken: an autoscaler needs minutes for a node. So a
-//! change is taken back only when the pod template itself is wrong (K12).
+//! A pod that waits for a node, a volume or an image is not broken: an autoscaler needs minutes for a node.
+//! So a change is rolled back only when the pod template itself is wrong (K12).
 
 use std::time::Duration;
 
@@ -11,13 +11,14 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use super::objects::ObservedObjects;
 use crate::admission::advise;
 
-/// How long a pod may be in a state that often ends by itself before it is reported.
+/// Younger pods have no obstacle reported, because most startup problems resolve themselves.
 pub const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Reasons of the kubelet's warnings about a pod whose containers cannot start yet.
 pub const NOT_STARTED: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
-/// Parts of registry errors that a retry cannot fix: the image or registry does not exist, or access is denied.
+/// Parts of registry errors that a retry cannot fix: the image or registry does not exist, or access is
+/// denied.
 const NO_SUCH_IMAGE: [&str; 9] = [
     "not found",
     "manifest unknown",
@@ -31,8 +32,8 @@ const NO_SUCH_IMAGE: [&str; 9] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// The pod template is wrong: no pod of it becomes ready.
+pub enum PodObstacle {
+    /// The pod template is wrong, so no pod with this template can become ready.
     Template(String),
     /// The template is right, but something else must be corrected: `spec.storage`, a quota, a policy.
     Elsewhere(String),
@@ -40,7 +41,7 @@ pub enum Obstacle {
     Waiting(String),
 }
 
-impl Obstacle {
+impl PodObstacle {
     pub fn why(&self) -> &str {
         match self {
             Self::Template(why) | Self::Elsewhere(why) | Self::Waiting(why) => why,
@@ -65,7 +66,7 @@ impl Obstacle {
     }
 }
 
-/// Whether a node has the pod, but none of its containers except for init containers ever ran.
+/// Whether the pod is scheduled, but at most its init containers have run.
 pub fn is_starting(pod: &Pod) -> bool {
     let is_assigned = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     is_assigned && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Pending")
@@ -75,9 +76,9 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     status.init_container_statuses.iter().chain(status.container_statuses.iter()).flatten()
 }
 
-/// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the spec: other
-/// messages contain ports and back-off times, which would change the status again and again.
-fn of_container(container: &ContainerStatus) -> Option<Obstacle> {
+/// Why a waiting container does not start. Quotes the kubelet's message only if it names a mistake in the
+/// spec: other messages contain ports and back-off times, which would change the status again and again.
+fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let (name, image) = (&container.name, &container.image);
     let message = waiting.message.as_deref().unwrap_or_default();
@@ -87,19 +88,19 @@ fn of_container(container: &ContainerStatus) -> Option<Obstacle> {
             let why = format!("{name}: cannot pull image {image}");
             let message = message.to_lowercase();
             let is_final = NO_SUCH_IMAGE.iter().any(|words| message.contains(words));
-            if is_final { Obstacle::Template(why) } else { Obstacle::Waiting(why) }
+            if is_final { PodObstacle::Template(why) } else { PodObstacle::Waiting(why) }
         }
-        "ErrImageNeverPull" => Obstacle::Template(format!("{name}: the node has no image {image}")),
+        "ErrImageNeverPull" => PodObstacle::Template(format!("{name}: the node has no image {image}")),
         "SignatureValidationFailed" => {
-            Obstacle::Template(format!("{name}: the signature of image {image} is not valid"))
+            PodObstacle::Template(format!("{name}: the signature of image {image} is not valid"))
         }
-        "InvalidImageName" => Obstacle::Template(format!("{name}: {image} is not the name of an image")),
+        "InvalidImageName" => PodObstacle::Template(format!("{name}: {image} is not the name of an image")),
         "CreateContainerConfigError" => {
             let detail = message.lines().next().unwrap_or_default();
-            Obstacle::Template(format!("{name}: {reason}: {detail}"))
+            PodObstacle::Template(format!("{name}: {reason}: {detail}"))
         }
         "CrashLoopBackOff" | "CreateContainerError" | "RunContainerError" => {
-            Obstacle::Template(format!("{name}: {reason}"))
+            PodObstacle::Template(format!("{name}: {reason}"))
         }
         _ => return None,
     })
@@ -108,18 +109,17 @@ fn of_container(container: &ContainerStatus) -> Option<Obstacle> {
 /// The scheduler's message for a pod whose claim has no volume, although the binding mode is `Immediate`.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 
-fn of_scheduling(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<Obstacle> {
-    let conditions = status.conditions.iter().flatten();
-    let unscheduled = conditions
-        .into_iter()
-        .find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?;
+fn of_scheduling(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
+    let mut conditions = status.conditions.iter().flatten();
+    let unscheduled =
+        conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?;
     let message = unscheduled.message.as_deref().unwrap_or_default();
     if message.contains(NO_VOLUME)
         && let Some(why) = missing_volume(pod, observed)
     {
-        return Some(Obstacle::Elsewhere(why));
+        return Some(PodObstacle::Elsewhere(why));
     }
-    Some(Obstacle::Waiting(format!("waits for a node: {message}")))
+    Some(PodObstacle::Waiting(format!("waits for a node: {message}")))
 }
 
 /// Names the claim that has no volume, and the field to correct.
@@ -135,7 +135,7 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
 }
 
 /// What a scheduled pod waits for: volumes and a network first, then the image of each container in turn.
-fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<Obstacle> {
+fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
     if !is_starting(pod) {
         return None;
     }
@@ -149,17 +149,17 @@ fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option
             container.state.as_ref().is_some_and(|state| state.waiting.is_some())
         };
         let next = containers(status).find(is_waiting)?;
-        return Some(Obstacle::Waiting(format!("{}: waits for image {}", next.name, next.image)));
+        return Some(PodObstacle::Waiting(format!("{}: waits for image {}", next.name, next.image)));
     }
     let Some(warning) = observed.warnings.get(pod.metadata.name.as_deref()?) else {
-        return Some(Obstacle::Waiting("waits for its volumes".to_owned()));
+        return Some(PodObstacle::Waiting("waits for its volumes".to_owned()));
     };
     let is_object_missing = warning.contains("references non-existent config key")
         || warning.ends_with(" not found")
             && [" configmap \"", " secret \""].iter().any(|kind| warning.contains(kind));
     Some(if is_object_missing {
-        Obstacle::Template(warning.clone())
+        PodObstacle::Template(warning.clone())
     } else {
-        Obstacle::Waiting(format!("waits for its volumes: {warning}"))
+        PodObstacle::Waiting(format!("waits for its volumes: {warning}"))
     })
 }

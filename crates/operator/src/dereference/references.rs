@@ -1,7 +1,7 @@
 //! The ConfigMaps and Secrets that `spec.podTemplate` names.
 //!
-//! A template that was rolled back may work once one of these objects is created or corrected. So the operator stores
-//! their versions with the template, and tries it again when they change (K12).
+//! A template that was rolled back may work once one of these objects is created or corrected. So the
+//! operator stores their versions with the template, and tries it again when they change (K12).
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ use kubernetes::{CallError, Calls, Object};
 use serde_json::Value;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Names {
+struct ReferencedObjects {
     config_maps: BTreeSet<String>,
     secrets: BTreeSet<String>,
 }
 
-impl Names {
+impl ReferencedObjects {
     /// Collects the names in a part of a pod template.
     fn collect(&mut self, part: &Value) {
         let fields = match part {
@@ -43,7 +43,7 @@ pub(super) async fn read_versions(
     namespace: &str,
     template: Option<&Value>,
 ) -> Result<String, CallError> {
-    let mut names = Names::default();
+    let mut names = ReferencedObjects::default();
     if let Some(template) = template {
         names.collect(template);
     }
@@ -83,7 +83,7 @@ mod tests {
                 "env": [{"name": "no", "valueFrom": {"secretKeyRef": {"name": "one", "key": "a"}}},
                     {"name": "no", "valueFrom": {"configMapKeyRef": {"name": "other", "key": "a"}}}]}],
         }});
-        let mut names = Names::default();
+        let mut names = ReferencedObjects::default();
         names.collect(&template);
         assert_eq!(names.config_maps.into_iter().collect::<Vec<_>>(), ["all", "mounted", "other"]);
         assert_eq!(

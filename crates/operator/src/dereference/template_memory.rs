@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
-/// The key of the last good template in the ConfigMap.
 pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// Identifies a rollback that an older operator made although the pod only waited for a node. Such a rollback is
-/// ignored.
+/// Identifies a rollback that an older operator made although the pod only waited for a node. Such a rollback
+/// is ignored.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +29,7 @@ pub struct GivenUpTemplate {
 }
 
 impl TemplateMemory {
-    /// Reads the ConfigMap's data. Data that cannot be parsed is forgotten, since no member needs it to run.
+    /// Reads the ConfigMap's data. Data that cannot be parsed is ignored, since no member needs it to run.
     pub fn from_data(data: &BTreeMap<String, String>) -> Self {
         let given_up = data.get(GIVEN_UP_HASH).map(|hash| GivenUpTemplate {
             hash: hash.clone(),

@@ -9,30 +9,27 @@ use std::{
 use elector::{Elector, Lead, Settings};
 use kubernetes::client::Clients;
 
-/// Name of the Lease.
 const LEASE: &str = "matriarch-operator";
-/// After how long without a renewal another replica takes over.
+/// Another replica takes over if the Lease is not renewed for this long.
 const TTL: Duration = Duration::from_secs(15);
 
-/// The leadership of this replica: won, lost or still waited for.
+/// This replica's part in the election. `lead` is set once it has won.
 #[derive(Debug)]
-pub(super) struct Leadership {
+pub(super) struct ReplicaLeadership {
     elector: Elector,
     lead: Option<Lead>,
 }
 
-impl Leadership {
-    /// Takes part in the election from now on.
+impl ReplicaLeadership {
     pub(super) fn join_election(clients: &Clients, namespace: &str, identity: &str) -> anyhow::Result<Self> {
         let mut settings = Settings::new(LEASE, namespace, identity);
         settings.ttl = TTL;
-        // The chart creates an empty Lease. Two leaders at a time would do no harm, so the first replica need
-        // not wait for a silent one.
+        // The chart creates an empty Lease, which the first replica may acquire without waiting for one TTL.
+        // This is safe because two leading operators would do no harm.
         settings.fresh_is_free = true;
         Ok(Self { elector: Elector::start(clients, settings)?, lead: None })
     }
 
-    /// Waits until this replica leads.
     pub(super) async fn wait_until_won(&mut self) {
         self.lead = Some(self.elector.lead().await);
     }

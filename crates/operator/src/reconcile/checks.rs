@@ -17,8 +17,8 @@ use crate::{
 
 const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
 
-/// Continues the deletion of a cluster that is being deleted, and gives any other cluster the finalizer that
-/// orders its deletion.
+/// Continues the deletion of a cluster that is being deleted. Any other cluster gets the finalizer, which
+/// lets the operator delete its objects in order later.
 pub(super) async fn check_deletion(
     cluster: &PostgresCluster,
     context: &Context,
@@ -27,11 +27,9 @@ pub(super) async fn check_deletion(
         context.election_pauses.forget(&cluster.uid().unwrap_or_default());
         let is_deleted = deletion::continue_deletion(context.calls(), cluster).await;
         let is_deleted = is_deleted.map_err(Error::Delete)?;
-        return Ok(Some(if is_deleted {
-            Action::await_change()
-        } else {
-            Action::requeue(UNTIL_NEXT_DELETION_STEP)
-        }));
+        let action =
+            if is_deleted { Action::await_change() } else { Action::requeue(UNTIL_NEXT_DELETION_STEP) };
+        return Ok(Some(action));
     }
     if cluster.finalizers().iter().any(|there| there == names::FINALIZER) {
         return Ok(None);
@@ -68,8 +66,8 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Puts a lost record back if all members say what they keep of it. Otherwise the reconciliation continues
-/// with the reason why not, for the status; `None` when the record is not lost.
+/// Restores a lost record if all members send their copies. If that fails, the reconciliation continues with
+/// the reason, which goes into the status. It continues with `None` if the record is not lost.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,
@@ -79,7 +77,7 @@ pub(super) async fn check_record(
         return Ok(ControlFlow::Continue(None));
     }
     let calls = context.calls();
-    // A new cluster has no record yet. Two requests show that, whereas a lost record needs all objects.
+    // A new cluster has no record either. Rule that out with two requests before reading all objects.
     if !dereference::has_members(calls, cluster).await.map_err(Error::Dereference)? {
         return Ok(ControlFlow::Continue(None));
     }

@@ -1,4 +1,4 @@
-//! What every reconciliation needs.
+//! The clients, configuration and caches that all reconciliations of clusters share.
 
 use kubernetes::{Calls, events::EventRecorder};
 use tokio::sync::Semaphore;
@@ -8,7 +8,7 @@ use crate::{
     apply::Applier, backoff::Backoff, build::network_policy::OperatorPods, config::Defaults, metrics::Metrics,
 };
 
-/// The fields that change only save work. No decision depends on them.
+/// The mutable state in here only saves work. No decision depends on it.
 pub struct Context {
     pub applier: Applier,
     pub events: EventRecorder,
@@ -16,11 +16,10 @@ pub struct Context {
     pub operator_pods: OperatorPods,
     pub defaults: Defaults,
     pub metrics: Metrics,
-    /// Pauses after errors.
     pub backoff: Backoff,
     pub election_pauses: ElectionPauses,
-    /// Limits how many clusters are reconciled at once. The controller itself has no limit, so that a new cluster gets
-    /// its first status without waiting. Closed when the operator stops.
+    /// Limits how many clusters are reconciled at once. The controller itself has no limit, so that a new
+    /// cluster gets its first status without waiting. The semaphore is closed when the operator stops.
     pub turns: Semaphore,
 }
 

@@ -1,9 +1,9 @@
 //! Postpones reconciliations while members elect a leader.
 //!
-//! A change of leader wakes the operator several times, just when the members' own few requests decide how
-//! long clients wait. Members need nothing from the operator to elect. Each election causes one pause: if it
-//! takes longer, users want to see why in the status. `tests/operator/tests/api_server/slices.rs` measures
-//! the pause.
+//! A change of leader triggers several reconciliations. Their requests would compete with the members' few
+//! requests, which determine how long clients wait. Members need nothing from the operator for an election.
+//! Each election causes only one pause, because the status should explain an election that takes longer.
+//! `tests/operator/tests/api_server/slices.rs` measures the pause.
 
 use std::{
     collections::HashMap,
@@ -15,28 +15,28 @@ use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
-/// Most elections are shorter than this, and the kubelet needs as long to stop a pod that was deleted by force.
+/// Most elections are shorter than this. The kubelet also needs this long to stop a force-deleted pod.
 ///
-/// Until then the pod's address refuses connections, and clients try again at once. Afterwards its
-/// EndpointSlice must be emptied (K3), which the new leader has usually done. It must not happen earlier:
-/// Linux answers connections to a Service without endpoints by ICMP errors, of which each client gets one per
-/// second after the first few, so that clients would wait.
+/// Until the pod has stopped, its address refuses connections and clients retry immediately. Afterwards its
+/// EndpointSlice must be emptied (K3), unless the new leader has already rewritten it. Emptying it earlier
+/// would slow clients down: Linux rejects connections to a Service without endpoints with ICMP errors, and
+/// limits those to one per second and client after the first few.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// For each cluster in an election, by UID, when the operator first saw it.
+/// Remembers when the operator first saw each running election, by the cluster's UID.
 #[derive(Debug, Default)]
 pub struct ElectionPauses {
     started: Mutex<HashMap<String, Instant>>,
 }
 
 impl ElectionPauses {
-    /// The rest of the current pause.
+    /// The remaining time of the cluster's pause, if it is paused.
     pub(super) fn remaining(&self, uid: &str) -> Option<Duration> {
         let elapsed = self.lock().get(uid)?.elapsed();
         Some(PAUSE.saturating_sub(elapsed)).filter(|rest| !rest.is_zero())
     }
 
-    /// Notes whether members are electing. Returns a pause when the election is new.
+    /// Records whether members are electing. Returns the length of the pause if the election is new.
     pub(super) fn update(&self, uid: &str, is_electing: bool) -> Option<Duration> {
         if !is_electing {
             self.forget(uid);

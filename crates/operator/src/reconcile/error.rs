@@ -1,4 +1,4 @@
-//! Why a reconciliation failed.
+//! The errors of a reconciliation.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::apply::ApplyError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The object does not fit this operator's type. Reconciling again is useless until the object changes.
+    /// The PostgresCluster cannot be deserialized. Retrying is useless until the object changes.
     #[error("the object cannot be read: {0}")]
     Unreadable(String),
     #[error("cannot read the cluster's objects")]
@@ -19,7 +19,7 @@ pub enum Error {
     Status(#[source] CallError),
     #[error("cannot delete the cluster's objects")]
     Delete(#[source] CallError),
-    #[error("not done within {0:?}")]
+    #[error("the reconciliation timed out after {0:?}")]
     Timeout(Duration),
 }
 
@@ -35,7 +35,7 @@ impl Error {
         }
     }
 
-    /// Whether another writer was faster, so that the next attempt can follow soon.
+    /// Whether a write lost a race with another writer, so that a quick retry is likely to succeed.
     pub fn is_conflict(&self) -> bool {
         match self {
             Self::Dereference(call) | Self::Status(call) | Self::Delete(call) => {

@@ -6,7 +6,7 @@ use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
 use kubernetes::conditions::Wanted;
 
-/// Empty for a cluster that makes no backups. `ArchiveGap` exists only while there is a gap.
+/// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while there is a gap.
 pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
     let Some(backup) = cluster.spec.backup.as_ref().filter(|backup| backup.is_written()) else {
         return Vec::new();
@@ -89,7 +89,8 @@ mod tests {
 
     use super::*;
 
-    /// The conditions of a cluster whose first repository is well, and whose second one differs by `change`.
+    /// The conditions of a cluster with two healthy repositories, after merging `change` into the second
+    /// one's report.
     fn conditions_with(change: &Value) -> Vec<Wanted> {
         let spec = |name: &str| json!({"name": name, "gcs": {"bucket": name, "credentialsSecret": "key"}});
         let last =

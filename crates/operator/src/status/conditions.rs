@@ -10,7 +10,7 @@ use kubernetes::{conditions::Wanted, nodes::NodeLookup, record::RecordRead};
 use super::{backup, image_conditions, inputs::StatusInputs, restore_drill};
 use crate::{
     build::{foreign_certificate, plan::actions::Progress, secrets::text},
-    dereference::{ObservedCluster, obstacle::Obstacle},
+    dereference::{ObservedCluster, obstacle::PodObstacle},
     validate::memory,
 };
 
@@ -36,7 +36,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<Wanted> {
         superuser.map(|(reason, message)| Wanted::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)),
     );
     if inputs.is_stopped() {
-        // What members reported last is out of date.
+        // No member runs, so their last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
         let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
         for type_ in of_members {
@@ -67,67 +67,55 @@ fn ready(inputs: &StatusInputs<'_>) -> Wanted {
         RecordRead::Unknown { .. } => {
             Wanted::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
         }
-        RecordRead::Known(snapshot) => match &snapshot.record().leader {
-            None => first_primary(inputs),
-            Some(leader) if inputs.observed.facts.writable => Wanted::new(
-                types::READY,
-                true,
-                reasons::WRITABLE,
-                format!("{} accepts writes in epoch {}", leader.name, snapshot.record().epoch),
-            ),
-            Some(leader)
-                if inputs
-                    .observed
-                    .facts
-                    .members
-                    .get(&leader.name.0)
-                    .is_none_or(|member| member.uid != leader.pod_uid) =>
-            {
-                let next = if has_enough_voters(inputs, snapshot.record()) {
-                    "the other members elect a new one"
-                } else {
-                    "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
-                };
-                no(reasons::NO_MASTER, format!("the pod of the leader {} is gone, {next}", leader.name))
-            }
-            Some(leader) => {
-                let why = problem(inputs, &leader.name.0).map(|why| format!(": {why}")).unwrap_or_default();
-                no(
-                    reasons::ROUTE_PENDING,
-                    format!(
-                        "{} leads in epoch {} and does not accept writes yet{why}",
-                        leader.name,
-                        snapshot.record().epoch
-                    ),
-                )
-            }
-        },
+        RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
     }
 }
 
-/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode any of them may be elected.
+fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> Wanted {
+    let Some(leader) = &record.leader else { return first_primary(inputs) };
+    let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
+    if facts.writable {
+        let message = format!("{name} accepts writes in epoch {epoch}");
+        return Wanted::new(types::READY, true, reasons::WRITABLE, message);
+    }
+    if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
+        let next = if has_enough_voters(inputs, record) {
+            "the other members elect a new one"
+        } else {
+            "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
+        };
+        let message = format!("the pod of the leader {name} is gone, {next}");
+        return Wanted::new(types::READY, false, reasons::NO_MASTER, message);
+    }
+    let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
+    let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
+    Wanted::new(types::READY, false, reasons::ROUTE_PENDING, message)
+}
+
+/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode any of them may be
+/// elected.
 fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
-    let members = &inputs.observed.facts.members;
+    let facts = &inputs.observed.facts;
     if record.has_lease() {
-        return members.values().any(|member| member.ready);
+        return facts.members.values().any(|member| member.ready);
     }
     record.electorates.iter().all(|electorate| {
         let voters = electorate.members.iter().chain([&electorate.leader]);
-        let ready = voters.filter(|voter| members.get(&voter.name.0).is_some_and(|member| member.ready));
+        let ready = voters.filter(|voter| facts.is_ready(&voter.name.0));
         electorate.satisfied_by(&ready.cloned().collect())
     })
 }
 
-/// Before there is data, no leader reports problems of the others, so the problems of all members are listed,
-/// or else what they wait for.
+/// The condition `Ready` before the cluster has data. There is no leader to summarize problems yet, so this
+/// lists the problems of all members. If there are none, it lists what the members are waiting for.
 fn first_primary(inputs: &StatusInputs<'_>) -> Wanted {
     let refusal = inputs.refusal.iter().map(|(_, why)| (None, why.as_str()));
-    let reported = inputs.observed.cluster.status.iter().flat_map(|status| &status.members);
+    let reported = inputs.reported_members().iter();
     let reported =
         reported.filter_map(|member| Some((Some(member.name.as_str()), member.problem.as_deref()?)));
     let obstacles = |waiting: bool| {
         let all = inputs.observed.facts.obstacles();
-        let wanted = all.filter(move |(_, obstacle)| matches!(obstacle, Obstacle::Waiting(_)) == waiting);
+        let wanted = all.filter(move |(_, obstacle)| matches!(obstacle, PodObstacle::Waiting(_)) == waiting);
         wanted.map(|(pod, obstacle)| (Some(pod), obstacle.why()))
     };
 
@@ -160,44 +148,33 @@ fn describe<'a>(all: impl Iterator<Item = (Option<&'a str>, &'a str)>) -> String
 }
 
 fn progressing(inputs: &StatusInputs<'_>) -> Wanted {
-    let new = |status, reason, message: String| Wanted::new(types::PROGRESSING, status, reason, message);
-    if inputs.observed.cluster.spec.paused {
-        return new(
-            false,
-            reasons::PAUSED,
-            "spec.paused is set: the operator changes nothing in this cluster".to_owned(),
-        );
-    }
-    if inputs.observed.cluster.metadata.deletion_timestamp.is_some() {
-        return new(true, reasons::DELETING, "members are stopping".to_owned());
-    }
-    match &inputs.progress {
-        Progress::Settled => new(false, reasons::SETTLED, "everything is as the spec says".to_owned()),
-        Progress::Scaling(what) => new(true, reasons::SCALING, what.clone()),
-        Progress::Rolling(what) => new(true, reasons::ROLLING, what.clone()),
-        Progress::Replacing(what) => new(true, reasons::REPLACING, what.clone()),
-        Progress::Restarting(what) => new(true, reasons::RESTARTING, what.clone()),
-    }
+    let cluster = &inputs.observed.cluster;
+    let (status, reason, message) = match &inputs.progress {
+        _ if cluster.spec.paused => {
+            (false, reasons::PAUSED, "spec.paused is set: the operator changes nothing in this cluster")
+        }
+        _ if cluster.metadata.deletion_timestamp.is_some() => {
+            (true, reasons::DELETING, "members are stopping")
+        }
+        Progress::Settled => (false, reasons::SETTLED, "everything is as the spec says"),
+        Progress::Scaling(what) => (true, reasons::SCALING, what.as_str()),
+        Progress::Rolling(what) => (true, reasons::ROLLING, what.as_str()),
+        Progress::Replacing(what) => (true, reasons::REPLACING, what.as_str()),
+        Progress::Restarting(what) => (true, reasons::RESTARTING, what.as_str()),
+    };
+    Wanted::new(types::PROGRESSING, status, reason, message)
 }
 
 fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
     if inputs.is_stopping() {
-        return Wanted::new(
-            types::DEGRADED,
-            false,
-            reasons::STOPPED,
-            "spec.instances is 0, so the members stop",
-        );
+        let message = "spec.instances is 0, so the members stop";
+        return Wanted::new(types::DEGRADED, false, reasons::STOPPED, message);
     }
     let missing = inputs.observed.facts.missing_members();
     if missing.is_empty() {
-        let troubled: Vec<String> = inputs
-            .observed
-            .facts
-            .members
-            .keys()
-            .filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?)))
-            .collect();
+        let pods = inputs.observed.facts.members.keys();
+        let troubled: Vec<String> =
+            pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
         if troubled.is_empty() {
             return Wanted::new(types::DEGRADED, false, reasons::ALL_HEALTHY, "all members are ready");
         }
@@ -210,54 +187,42 @@ fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
             if let Some((_, why)) = inputs.held.as_ref().filter(|(held, _)| held == pod) {
                 return format!("{pod} ({why})");
             }
-            let why = inputs.observed.facts.obstacle(pod).map(Obstacle::why).or(problem(inputs, pod));
+            let why = inputs.observed.facts.obstacle(pod).map(PodObstacle::why).or(problem(inputs, pod));
             why.map_or_else(|| pod.clone(), |why| format!("{pod} ({why})"))
         })
         .collect();
-    Wanted::new(
-        types::DEGRADED,
-        true,
-        reasons::MEMBERS_MISSING,
-        format!("not ready: {}", described.join(", ")),
-    )
+    let message = format!("not ready: {}", described.join(", "));
+    Wanted::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
 }
 
 /// The problem in a member's status, which the member or the leader has written.
 fn problem<'a>(inputs: &'a StatusInputs<'_>, pod: &str) -> Option<&'a str> {
-    let members = &inputs.observed.cluster.status.as_ref()?.members;
-    members.iter().find(|member| member.name == pod)?.problem.as_deref()
+    inputs.reported_members().iter().find(|member| member.name == pod)?.problem.as_deref()
 }
 
 fn quorum(inputs: &StatusInputs<'_>) -> Wanted {
-    let Some(current) = inputs.observed.objects.known_record().and_then(ha::Record::current_electorate)
-    else {
+    let (facts, record) = (&inputs.observed.facts, inputs.observed.objects.known_record());
+    let Some(current) = record.and_then(ha::Record::current_electorate) else {
         return Wanted::unknown(types::QUORUM_AVAILABLE, reasons::UNKNOWN, "there is no electorate yet");
     };
-    let is_ready = |name: &&String| inputs.observed.facts.members.get(*name).is_some_and(|seen| seen.ready);
-    if inputs.observed.objects.known_record().is_some_and(|record| record.lease_millis.is_some()) {
-        let ready = inputs.observed.facts.in_current_electorate.iter().filter(is_ready).count();
-        let (status, reason) = if ready > 0 || inputs.observed.facts.instances == 1 {
-            (true, reasons::QUORUM)
-        } else {
-            (false, reasons::NO_QUORUM)
-        };
+    let (has_quorum, message) = if record.is_some_and(ha::Record::has_lease) {
+        let ready = facts.in_current_electorate.iter().filter(|pod| facts.is_ready(pod)).count();
         let message = format!("asynchronous: {ready} standbys stream, a commit waits for none");
-        return Wanted::new(types::QUORUM_AVAILABLE, status, reason, message);
-    }
-    let ready = current.members.iter().map(|member| &member.name.0).filter(is_ready).count();
-    let needed = current.acks as usize;
-    let all = current.members.len();
-    // If a cluster should have standbys and has none in its electorate, it would lose its data with its leader.
-    let alone = all == 0 && inputs.observed.facts.instances > 1;
-    if alone {
+        (ready > 0 || facts.instances == 1, message)
+    } else if current.members.is_empty() && facts.instances > 1 {
+        // The cluster should have standbys. Without one in the electorate, losing the leader loses data.
         let message =
             "the leader is alone in its electorate: a failover is not possible until a standby streams";
-        return Wanted::new(types::QUORUM_AVAILABLE, false, reasons::NO_QUORUM, message);
-    }
-    let (status, reason) =
-        if ready >= needed { (true, reasons::QUORUM) } else { (false, reasons::NO_QUORUM) };
-    let message = format!("{ready} of {all} standbys of the electorate are ready, a commit needs {needed}");
-    Wanted::new(types::QUORUM_AVAILABLE, status, reason, message)
+        (false, message.to_owned())
+    } else {
+        let ready = current.members.iter().filter(|member| facts.is_ready(&member.name.0)).count();
+        let (all, needed) = (current.members.len(), current.acks as usize);
+        let message =
+            format!("{ready} of {all} standbys of the electorate are ready, a commit needs {needed}");
+        (ready >= needed, message)
+    };
+    let reason = if has_quorum { reasons::QUORUM } else { reasons::NO_QUORUM };
+    Wanted::new(types::QUORUM_AVAILABLE, has_quorum, reason, message)
 }
 
 fn spec_valid(inputs: &StatusInputs<'_>) -> Wanted {
@@ -287,8 +252,8 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> Wanted {
     }
 }
 
-/// A warning about a password in `postgres.hba`. Everybody who may read the resource, or the server's log
-/// after a failed login, can read it.
+/// Warns about a clear-text password in `postgres.hba`. It is visible to all who can read the resource, and
+/// appears in the server's log after a failed login.
 fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     let mut lines = spec.postgres.hba.iter().enumerate();
     let (index, option) = lines.find_map(|(index, line)| Some((index, hba::clear_text(line)?)))?;
@@ -297,9 +262,9 @@ fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     ))
 }
 
-/// The message about refused parameters or lines of `pg_hba.conf`, with the field to correct. The agent
-/// begins its refusal with the field, and PostgreSQL with the name of the file. `in_force`: the cluster runs
-/// with earlier ones.
+/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. `why`
+/// begins with the field if the agent refused, and with the file name if PostgreSQL did. `in_force` says
+/// whether the cluster is running with earlier values.
 fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     let (what, field) = if why.contains("spec.postgres.hba[") && why.contains(" Secret ") {
         ("lines of pg_hba.conf", "the Secret or spec.postgres.hba")
@@ -315,11 +280,11 @@ fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
 
 /// The first member whose running PostgreSQL refused parameters, and why.
 fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, &'a str)> {
-    let members = &inputs.observed.cluster.status.as_ref()?.members;
-    members.iter().find_map(|member| Some((member.name.as_str(), member.parameters_refused.as_deref()?)))
+    let mut members = inputs.reported_members().iter();
+    members.find_map(|member| Some((member.name.as_str(), member.parameters_refused.as_deref()?)))
 }
 
-/// Exists only while a change is taken back.
+/// This condition exists only while a pod template is rolled back.
 fn halted(inputs: &StatusInputs<'_>) -> Option<Wanted> {
     let why = inputs.halted.as_ref()?;
     let correct = match inputs.observed.cluster.spec.image {
@@ -337,23 +302,18 @@ fn halted(inputs: &StatusInputs<'_>) -> Option<Wanted> {
     ))
 }
 
-/// Exists only while a password in a Secret does not log in.
+/// This condition exists only while a password in a Secret differs from the role's password.
 fn passwords(inputs: &StatusInputs<'_>) -> Option<Wanted> {
-    let mut members = inputs.observed.cluster.status.iter().flat_map(|status| &status.members);
+    let mut members = inputs.reported_members().iter();
     let why = members.find_map(|member| member.passwords_differ.as_deref())?;
     let message = format!("{why}; see docs/operations.md#passwords");
     Some(Wanted::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
 }
 
 fn pending_restart(inputs: &StatusInputs<'_>) -> Wanted {
-    let waiting: Vec<&str> = inputs
-        .observed
-        .facts
-        .members
-        .iter()
-        .filter(|(_, member)| member.pending_restart == Some(true))
-        .map(|(pod, _)| pod.as_str())
-        .collect();
+    let members = inputs.observed.facts.members.iter();
+    let waiting = members.filter(|(_, member)| member.pending_restart == Some(true));
+    let waiting: Vec<&str> = waiting.map(|(pod, _)| pod.as_str()).collect();
     if waiting.is_empty() {
         Wanted::new(types::PENDING_RESTART, false, reasons::SETTLED, "no parameter waits for a restart")
     } else {
@@ -362,9 +322,9 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> Wanted {
     }
 }
 
-/// WAL that a rewind or a clone removed is kept until a user deletes it, and is reported until then (§4 step 10).
+/// Reports diverged WAL that a member saved before a rewind or a clone, until a user deletes it (§4 step 10).
 fn diverged(inputs: &StatusInputs<'_>) -> Wanted {
-    let members = inputs.observed.cluster.status.iter().flat_map(|status| &status.members);
+    let members = inputs.reported_members().iter();
     let kept: Vec<String> = members
         .flat_map(|member| {
             let describe =
@@ -373,12 +333,8 @@ fn diverged(inputs: &StatusInputs<'_>) -> Wanted {
         })
         .collect();
     if kept.is_empty() {
-        return Wanted::new(
-            types::DIVERGED_MEMBER,
-            false,
-            reasons::NOTHING_KEPT,
-            "no member keeps diverged WAL",
-        );
+        let message = "no member keeps diverged WAL";
+        return Wanted::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);
     }
     let message = format!(
         "WAL that is not part of the leader's history is kept: {}; look with pg_waldump whether you need anything in it, then delete the directory in that member's pod (container {})",

@@ -7,15 +7,15 @@ use api::{
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
-use crate::apply::{Applied, Changes};
+use crate::apply::{ApplyOutcome, Changes};
 
 /// Sends an Event for each change, and one for each condition that has become bad. `status` is the new
-/// status, and `cluster` has the former one.
+/// status, and `cluster.status` the previous one.
 pub(super) async fn send_events(
     events: &EventRecorder,
     cluster: &PostgresCluster,
     status: &PostgresClusterStatus,
-    applied: &Applied,
+    applied: &ApplyOutcome,
 ) {
     let Changes { record_created, deleted_pod, removed_selectors, .. } = &applied.changes;
     if let Some(completed) = &applied.rotation.completed {

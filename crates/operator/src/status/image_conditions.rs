@@ -4,9 +4,9 @@ use api::conditions::{reasons, types};
 use kubernetes::conditions::Wanted;
 
 use super::inputs::StatusInputs;
-use crate::{build::plan::actions::Progress, validate::release::Release};
+use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
 
-/// Exists only while the roll-out of a new default image is postponed.
+/// This condition exists only while the roll-out of a new default image is postponed.
 pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<Wanted> {
     let postponed = inputs.image.postponed.as_ref()?;
     let message = format!(
@@ -31,12 +31,11 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> Wanted {
              postgresImages of the chart"
         ));
     };
-    let reported = inputs.observed.cluster.status.iter().flat_map(|status| &status.members);
     let release = |pod: &str| {
-        let member = reported.clone().find(|member| member.name == pod)?;
-        Release::parse(member.version.as_deref()?)
+        let member = inputs.reported_members().iter().find(|member| member.name == pod)?;
+        PostgresRelease::parse(member.version.as_deref()?)
     };
-    let members: Vec<(&str, Option<Release>)> =
+    let members: Vec<(&str, Option<PostgresRelease>)> =
         inputs.observed.facts.members.keys().map(|pod| (pod.as_str(), release(pod))).collect();
     let old: Vec<String> = members
         .iter()
@@ -64,8 +63,8 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> Wanted {
     Wanted::new(types::IMAGE_OUTDATED, false, reasons::NEWEST_MINOR_VERSION, message)
 }
 
-/// How to get the newest version.
-fn remedy(inputs: &StatusInputs<'_>, newest: Release) -> String {
+/// Returns advice on how the cluster gets the newest version.
+fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
     if inputs.observed.cluster.spec.image.is_some() {
         return format!(
             "write an image of {newest} in spec.image, or remove spec.image to follow the operator's"

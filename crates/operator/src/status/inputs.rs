@@ -1,12 +1,12 @@
-//! The results of the other steps, as far as the status reports them.
+//! Collects the results of steps 1 to 4 that the status reports.
 
-use api::{Pinned, conditions::reasons};
+use api::{MemberStatus, Pinned, conditions::reasons};
 
 use crate::{
-    apply::Applied,
+    apply::ApplyOutcome,
     build::{DesiredCluster, plan::actions::Progress},
     dereference::ObservedCluster,
-    validate::{Validation, image_update::ImageReport, refusal::Refusal},
+    validate::{Validation, image_update::ImageReport, refusal::SpecRefusal},
 };
 
 #[derive(Debug)]
@@ -15,13 +15,13 @@ pub struct StatusInputs<'a> {
     /// Version and images that the operator chose; `None` when the spec is refused.
     pub pinned: Option<Pinned>,
     pub progress: Progress,
-    /// Why the pod template of the spec was taken back.
+    /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
     /// A member that should be replaced on another node but may not be, and why.
     pub held: Option<(String, String)>,
     /// Why the spec or an object was refused: reason and message.
     pub refusal: Option<(&'static str, String)>,
-    /// Why a lost record was not put back.
+    /// Why a lost record was not restored.
     pub lost_record: Option<String>,
     pub image: ImageReport,
     /// Why the superuser logs in over the network although the spec does not say so: reason and message.
@@ -51,11 +51,11 @@ impl<'a> StatusInputs<'a> {
         observed: &'a ObservedCluster,
         validation: &Validation,
         desired: Option<&DesiredCluster>,
-        applied: &Applied,
+        applied: &ApplyOutcome,
         lost_record: Option<String>,
     ) -> Self {
         let inputs = Self { image: validation.image.clone(), lost_record, ..Self::of_observed(observed) };
-        let refuse = |refusal: &Refusal| (reasons::REFUSED, refusal.to_string());
+        let refuse = |refusal: &SpecRefusal| (reasons::REFUSED, refusal.to_string());
         let Some(desired) = desired else {
             return Self { refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
         };
@@ -72,6 +72,11 @@ impl<'a> StatusInputs<'a> {
             rotation: applied.rotation.state.clone(),
             ..inputs
         }
+    }
+
+    /// The members' entries in the current status, which the agents write.
+    pub(super) fn reported_members(&self) -> &'a [MemberStatus] {
+        self.observed.cluster.status.as_ref().map_or(&[], |status| &status.members)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

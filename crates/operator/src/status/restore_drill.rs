@@ -1,4 +1,4 @@
-//! Whether the last restore drill has passed.
+//! The condition `RestoreDrillPassed`.
 
 use api::{
     LastDrill,
@@ -8,7 +8,7 @@ use kubernetes::conditions::Wanted;
 
 use super::inputs::StatusInputs;
 
-/// None for a cluster without drills.
+/// Returns `None` for a cluster without drills.
 pub(super) fn passed(inputs: &StatusInputs<'_>) -> Option<Wanted> {
     const TYPE: &str = types::RESTORE_DRILL_PASSED;
     let cluster = &inputs.observed.cluster;

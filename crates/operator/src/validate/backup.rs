@@ -2,16 +2,16 @@
 
 use api::{Backup, Repository, Store, cron::Cron};
 
-use super::refusal::Refusal;
+use super::refusal::SpecRefusal;
 
-pub(super) fn find_refusals(backup: &Backup) -> Vec<Refusal> {
+pub(super) fn find_refusals(backup: &Backup) -> Vec<SpecRefusal> {
     let mut refusals = Vec::new();
     for (index, repository) in backup.repositories.iter().enumerate() {
         let mut earlier = backup.repositories.iter().take(index);
         refusals.extend(earlier.find_map(|earlier| find_conflict(earlier, repository)));
     }
     for (index, schedule) in backup.schedules.iter().flatten().enumerate() {
-        refusals.extend(schedule.cron.parse::<Cron>().err().map(|why| Refusal::Cron { index, why }));
+        refusals.extend(schedule.cron.parse::<Cron>().err().map(|why| SpecRefusal::Cron { index, why }));
         refusals.extend(check_reference(
             backup,
             format!("schedules[{index}]"),
@@ -19,27 +19,27 @@ pub(super) fn find_refusals(backup: &Backup) -> Vec<Refusal> {
         ));
     }
     if let Some(drill) = &backup.restore_drill {
-        refusals.extend(drill.cron.parse::<Cron>().err().map(Refusal::DrillCron));
+        refusals.extend(drill.cron.parse::<Cron>().err().map(SpecRefusal::DrillCron));
         refusals.extend(check_reference(backup, "restoreDrill".to_owned(), drill.repository.as_deref()));
     }
     refusals
 }
 
-fn find_conflict(one: &Repository, other: &Repository) -> Option<Refusal> {
+fn find_conflict(one: &Repository, other: &Repository) -> Option<SpecRefusal> {
     if one.name == other.name {
-        return Some(Refusal::RepositoryName(one.name.clone()));
+        return Some(SpecRefusal::RepositoryName(one.name.clone()));
     }
     let same_files = one.store().map(Store::location) == other.store().map(Store::location);
     (same_files && !one.read_only && !other.read_only)
-        .then(|| Refusal::RepositoryLocation(one.name.clone(), other.name.clone()))
+        .then(|| SpecRefusal::RepositoryLocation(one.name.clone(), other.name.clone()))
 }
 
 /// Refuses the name in `field` unless the cluster writes to a repository of that name.
-fn check_reference(backup: &Backup, field: String, name: Option<&str>) -> Option<Refusal> {
+fn check_reference(backup: &Backup, field: String, name: Option<&str>) -> Option<SpecRefusal> {
     let name = name?.to_owned();
     if let Some(repository) = backup.repositories.iter().find(|repository| repository.name == name) {
-        return repository.read_only.then_some(Refusal::ReadOnlyRepository { field, name });
+        return repository.read_only.then_some(SpecRefusal::ReadOnlyRepository { field, name });
     }
     let known: Vec<&str> = backup.repositories.iter().map(|repository| &*repository.name).collect();
-    Some(Refusal::UnknownRepository { field, name, known: known.join(" or ") })
+    Some(SpecRefusal::UnknownRepository { field, name, known: known.join(" or ") })
 }

@@ -1,15 +1,15 @@
-//! Chooses what a spec leaves out: version and images (K24), and from where the superuser logs in.
+//! Chooses values for omitted fields: the version, the images (K24), and from where the superuser may log in.
 //!
-//! Earlier choices are stored ([`Choices`]). Clusters made by commit 9e8ea5b have none, and a user may delete
-//! them; the operator then derives them from the StatefulSet and the members' settings, which members cannot
-//! write either.
+//! Earlier choices are stored ([`Choices`]). They are missing if an older operator created the cluster or a
+//! user deleted the ConfigMap. The operator then derives them from the StatefulSet and the members' settings,
+//! which members cannot write either.
 
 use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::Container;
 
 use super::{
     image_update::{ImageUpdate, allowed_update},
-    refusal::Refusal,
+    refusal::SpecRefusal,
 };
 use crate::{
     config::Defaults,
@@ -22,9 +22,9 @@ use crate::{
 /// The earlier choices for a cluster, and which of them may change now.
 #[derive(Clone, Debug, Default)]
 pub struct EarlierChoices {
-    /// `None` before there is data, because the first primary may need another version or image.
+    /// `None` before there is data, so that the user can still change the version or image of a cluster that
+    /// fails to initialize.
     pub choices: Option<Choices>,
-    /// Which images may change.
     pub update: ImageUpdate,
 }
 
@@ -35,8 +35,8 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // Until every member runs with the user's own image, removing it from the spec restores the former
-        // image. After that, it leads to the operator's newest one.
+        // Once every member has run with the user's own image, forget the operator's former image. Removing
+        // `spec.image` then selects the newest default. Before that, removing it restores the former image.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -48,24 +48,24 @@ impl EarlierChoices {
     }
 }
 
-/// Chooses what the spec leaves out, and returns it with the image of PostgreSQL in force. The spec wins over
-/// all choices. The earlier major version stays, and earlier images stay until they may change.
+/// Returns the choices and the PostgreSQL image to run. Values in the spec take precedence. The major version
+/// never changes, and earlier images are kept until an update is allowed.
 pub fn choose(
     cluster: &PostgresCluster,
     earlier: &EarlierChoices,
     defaults: &Defaults,
-) -> Result<(Choices, String), Refusal> {
+) -> Result<(Choices, String), SpecRefusal> {
     let EarlierChoices { choices: earlier, update } = earlier;
     let version = match (cluster.spec.version, earlier) {
         (Some(wanted), Some(earlier)) if wanted != earlier.version => {
-            return Err(Refusal::VersionChange { wanted, pinned: earlier.version });
+            return Err(SpecRefusal::VersionChange { wanted, pinned: earlier.version });
         }
         (Some(wanted), _) => wanted,
         (None, Some(earlier)) => earlier.version,
         (None, None) => defaults.major,
     };
     let earlier_image = earlier.as_ref().and_then(|earlier| earlier.image.clone());
-    let (image, image_in_force) = if let Some(users) = &cluster.spec.image {
+    let (image, active_image) = if let Some(users) = &cluster.spec.image {
         (earlier_image, users.clone())
     } else {
         let default = defaults.images.get(&version);
@@ -83,22 +83,21 @@ pub fn choose(
     let superuser_login = earlier.as_ref().map_or(SuperuserLogin::Local, |earlier| earlier.superuser_login);
     let assigned_user = earlier.as_ref().map_or(defaults.platform.openshift, |earlier| earlier.assigned_user);
     let choices = Choices { version, image, agent_image, superuser_login, agent_revision, assigned_user };
-    Ok((choices, image_in_force))
+    Ok((choices, active_image))
 }
 
-/// The oldest agent with which this spec works. Members with an older one are replaced.
+/// The lowest agent revision that supports this spec. Members with an older agent are replaced.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
 
-fn missing_image(major: i32, defaults: &Defaults) -> Refusal {
+fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
     let known = defaults.images.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    Refusal::NoImage { major, known }
+    SpecRefusal::NoImage { major, known }
 }
 
-/// Derives the choices of a cluster that has none stored. Only the major version may come from the status,
-/// and only as the last resort: members can write it, but it selects nothing except one of the operator's own
-/// images.
+/// Derives the choices of a cluster that has none stored. Members can write the status, so it is used only as
+/// the last resort and only for the major version, which can merely select one of the operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();
@@ -112,7 +111,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     Choices {
         version,
         image: image_of(&pod.containers, names::CONTAINER).filter(|_| cluster.spec.image.is_none()),
-        // Only the revision of the operator's own agent is known.
+        // The revision is known only for the operator's own agent image. Assume the oldest for any other.
         agent_revision: if agent_image.as_ref().is_none_or(|image| *image == defaults.agent_image) {
             AGENT_REVISION
         } else {

@@ -1,14 +1,13 @@
-//! A cluster whose spec was accepted. [`crate::build`] takes no other type.
+//! The result of a successful validation, from which [`crate::build`] builds all objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, conditions::reasons, names};
+use api::{PostgresClusterSpec, SuperuserLogin, conditions::reasons, names};
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
-use kube::{Resource as _, ResourceExt as _};
 
 use crate::{config::Platform, dereference::choices::Choices};
 
-/// A cluster whose spec was accepted, with everything chosen that the user left out.
+/// A cluster whose spec was accepted, with all omitted values filled in.
 #[derive(Clone, Debug)]
 pub struct ValidatedCluster {
     /// A DNS label of at most 40 characters.
@@ -16,19 +15,20 @@ pub struct ValidatedCluster {
     pub namespace: String,
     /// UID of the PostgresCluster that exists now.
     pub uid: String,
-    /// The UID that identifies the data: that of the PostgresCluster in which it was created.
+    /// The UID of the PostgresCluster that created the data. It differs from `uid` if the cluster was deleted
+    /// and recreated on retained volumes.
     pub identity: String,
     pub generation: i64,
     pub spec: PostgresClusterSpec,
     /// What was chosen for fields that the user left out (K24).
     pub choices: Choices,
-    /// Image of PostgreSQL in force: the user's, else the chosen one.
+    /// The PostgreSQL image to run: `spec.image`, or else the operator's choice.
     pub image: String,
-    /// Parameters of PostgreSQL, checked, as text.
+    /// The validated PostgreSQL parameters.
     pub parameters: BTreeMap<String, String>,
-    /// The user's pod template, typed.
+    /// The parsed `spec.podTemplate`.
     pub pod_template: Option<PodTemplateSpec>,
-    /// Why that pod template is refused. The last good one stays in force then.
+    /// Why that pod template is refused. The last good one stays in effect then.
     pub pod_template_refusal: Option<String>,
     /// The value of the annotation that requests a restart of all members.
     pub restarted_at: Option<String>,
@@ -37,19 +37,17 @@ pub struct ValidatedCluster {
     /// Members for which that rotation does not wait.
     pub rotate_ca_without: BTreeSet<String>,
     pub platform: Platform,
-    /// A promotion that a user forces.
     pub promote: Option<api::settings::ForcedPromotion>,
-    /// The reference that owned objects carry.
     pub owner: OwnerReference,
 }
 
 impl ValidatedCluster {
-    /// Name of the Service that leads to the leader.
+    /// The name of the Service that routes to the leader.
     pub fn write_service(&self) -> String {
         self.spec.services.write_name(&self.name)
     }
 
-    /// Name of the Service that leads to the standbys.
+    /// The name of the Service that routes to the standbys.
     pub fn read_service(&self) -> String {
         self.spec.services.read_name(&self.name)
     }
@@ -77,22 +75,4 @@ impl ValidatedCluster {
             _ => None,
         }
     }
-
-    /// Names of the pods with ordinals below `replicas`.
-    pub fn pods(&self, replicas: u32) -> Vec<String> {
-        (0..replicas).map(|ordinal| names::pod(&self.name, ordinal)).collect()
-    }
-}
-
-/// The reference by which an object belongs to a cluster; `None` for one that no API server has seen.
-pub fn owner_reference(cluster: &PostgresCluster) -> Option<OwnerReference> {
-    Some(OwnerReference {
-        api_version: PostgresCluster::api_version(&()).into_owned(),
-        kind: PostgresCluster::kind(&()).into_owned(),
-        name: cluster.name_any(),
-        uid: cluster.uid()?,
-        controller: Some(true),
-        // Deletion is ordered by a finalizer; blocking would need a right on the subresource `finalizers`.
-        block_owner_deletion: None,
-    })
 }

@@ -1,17 +1,17 @@
 //! Decides when a cluster without `spec.image` gets a newer default image.
 //!
-//! The operator's default image of a major version follows PostgreSQL's minor versions. Clusters without
-//! `spec.image` follow it, but only when `spec.update` allows the operator to begin. An update that has begun
-//! is stored among the [`Choices`] and goes on whatever the time. An upgrade of the operator alone begins
-//! nothing (K12).
+//! The operator's default image for a major version follows PostgreSQL's minor releases. Clusters without
+//! `spec.image` get the new image when `spec.update` allows it. Once an update has begun, it is stored in the
+//! [`Choices`] and continues outside the maintenance window. An operator upgrade without a new default image
+//! starts no update (K12).
 
 use api::{PostgresCluster, UpdateStrategy, conditions::reasons, names::labels};
 use jiff::{Timestamp, Zoned};
 
 use super::{
-    maintenance_windows::{self, Window},
-    refusal::Refusal,
-    release::Release,
+    maintenance_windows::{self, MaintenanceWindow},
+    refusal::SpecRefusal,
+    release::PostgresRelease,
 };
 use crate::{
     config::Defaults,
@@ -21,9 +21,9 @@ use crate::{
 /// Which images of a cluster may change now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ImageUpdate {
-    /// All of them, because the user requested a restart of all members.
+    /// Both the PostgreSQL and the agent image, because the user requested a restart of all members.
     All,
-    /// The image of PostgreSQL, if the operator's default has changed, and the agent's with it.
+    /// The PostgreSQL image, if the operator's default has changed. The agent image is then updated with it.
     #[default]
     DefaultImage,
     Postponed(Postponement),
@@ -36,7 +36,7 @@ pub struct Postponement {
     pub reason: &'static str,
     /// The condition appends this text to "it waits", to say when the update may begin.
     pub until: String,
-    /// When the update may begin, if it waits for a time only.
+    /// When the update may begin, if it is only waiting for a maintenance window.
     pub begins: Option<Timestamp>,
 }
 
@@ -55,8 +55,8 @@ pub struct ImageReport {
     /// The operator's default image for the cluster's major version.
     pub default: Option<String>,
     /// The release that the tag of that image names.
-    pub newest: Option<Release>,
-    /// That image, while its roll-out is postponed.
+    pub newest: Option<PostgresRelease>,
+    /// Set while the roll-out of the default image is postponed.
     pub postponed: Option<PostponedImage>,
 }
 
@@ -68,7 +68,7 @@ impl ImageReport {
         defaults: &Defaults,
     ) -> Self {
         let default = defaults.images.get(&choices.version).cloned();
-        let newest = default.as_deref().and_then(|image| Release::of_image(image, choices.version));
+        let newest = default.as_deref().and_then(|image| PostgresRelease::of_image(image, choices.version));
         let postponed = || {
             let (image, current) = (default.clone()?, choices.image.clone()?);
             let ImageUpdate::Postponed(postponement) = update else { return None };
@@ -79,14 +79,13 @@ impl ImageReport {
     }
 }
 
-/// Parses the maintenance windows of a spec.
-pub fn parse_windows(cluster: &PostgresCluster) -> Result<Vec<Window>, Refusal> {
+pub fn parse_windows(cluster: &PostgresCluster) -> Result<Vec<MaintenanceWindow>, SpecRefusal> {
     let texts = cluster.spec.update.maintenance_windows.iter().enumerate();
-    texts.map(|(index, text)| text.parse().map_err(|why| Refusal::Window { index, why })).collect()
+    texts.map(|(index, text)| text.parse().map_err(|why| SpecRefusal::Window { index, why })).collect()
 }
 
-/// Decides which images may change now. While the maintenance windows cannot be parsed, none may; validation
-/// reports that error.
+/// Decides which images may change now. No update begins while the maintenance windows cannot be parsed.
+/// Validation reports that error.
 pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     let cluster = &observed.cluster;
     let postponed =
@@ -113,7 +112,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     if !maintenance_windows::is_open(&windows, observed.now) {
         return postpone_to_next_window(&windows, observed.now);
     }
-    // With a member missing, the roll-out would stop and go on after the window has closed.
+    // With a member missing, the roll-out would stall and might resume after the window has closed.
     let missing = observed.facts.missing_members();
     if missing.is_empty() {
         return ImageUpdate::DefaultImage;
@@ -124,7 +123,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
     )
 }
 
-fn postpone_to_next_window(windows: &[Window], now: Timestamp) -> ImageUpdate {
+fn postpone_to_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> ImageUpdate {
     let next = maintenance_windows::next_opening(windows, now);
     let when = next.as_ref().map(|opens| opens.strftime("%a %Y-%m-%d %H:%M %Z").to_string());
     ImageUpdate::Postponed(Postponement {

@@ -1,14 +1,14 @@
 //! Maintenance windows, such as `Sun 02:00-04:00 Europe/Berlin`.
 //!
-//! Days may be one, a list or a range, and may be left out for every day. The time zone is a name of the IANA
-//! database, which is compiled in because the operator's image has no files of it; without one it is UTC. A
-//! window that does not end later than it begins goes on into the next day.
+//! The days can be a single day, a list or a range. Without days, the window opens daily. The time zone is an
+//! IANA name and defaults to UTC. The zone database is compiled in, because the operator's image has no zone
+//! files. If the end is before the beginning, the window ends on the next day.
 
 use jiff::{Timestamp, ToSpan as _, Zoned, civil::Date, tz::TimeZone};
 
-/// Days in which every window opens at least once, even when a change of clocks skips it once.
-const HORIZON: i64 = 15;
-const DAY: u16 = 24 * 60;
+/// Every window opens within this many days, even if a daylight saving change skips it once.
+const SEARCH_DAYS: i64 = 15;
+const MINUTES_PER_DAY: u16 = 24 * 60;
 const WEEK: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,8 +20,8 @@ pub struct WindowError {
 
 /// A period that repeats every week.
 #[derive(Clone, Debug)]
-pub struct Window {
-    /// On which days it begins, from Monday.
+pub struct MaintenanceWindow {
+    /// The weekdays on which the window opens, starting with Monday.
     days: [bool; 7],
     /// Minutes after midnight.
     begin: u16,
@@ -30,7 +30,7 @@ pub struct Window {
     zone: TimeZone,
 }
 
-impl std::str::FromStr for Window {
+impl std::str::FromStr for MaintenanceWindow {
     type Err = WindowError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -46,7 +46,7 @@ impl std::str::FromStr for Window {
         let rest = rest.strip_prefix('-').or_else(|| rest.strip_prefix("to "));
         let rest = rest.ok_or_else(|| error("has a beginning and no end".to_owned()))?;
         let (end, zone) = parse_time(rest).map_err(error)?;
-        if begin == end || begin == DAY {
+        if begin == end || begin == MINUTES_PER_DAY {
             return Err(error("has no time between its beginning and its end".to_owned()));
         }
         Ok(Self {
@@ -58,7 +58,8 @@ impl std::str::FromStr for Window {
     }
 }
 
-/// Parses the time at the beginning of a text, in minutes after midnight. Returns the rest of the text as well.
+/// Parses the time at the beginning of a text, in minutes after midnight. Returns the rest of the text as
+/// well.
 fn parse_time(text: &str) -> Result<(u16, &str), String> {
     let text = text.trim_start();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':').unwrap_or(text.len());
@@ -66,7 +67,7 @@ fn parse_time(text: &str) -> Result<(u16, &str), String> {
     let minutes = time.split_once(':').and_then(|(hours, minutes)| {
         let (hours, minutes) = (hours.parse::<u16>().ok()?, (minutes.len() == 2).then_some(minutes)?);
         let minutes = minutes.parse::<u16>().ok().filter(|minutes| *minutes < 60)?;
-        Some(hours.checked_mul(60)? + minutes).filter(|sum| *sum <= DAY)
+        Some(hours.checked_mul(60)? + minutes).filter(|sum| *sum <= MINUTES_PER_DAY)
     });
     match minutes {
         Some(minutes) => Ok((minutes, rest)),
@@ -93,7 +94,7 @@ fn parse_days(text: &str) -> Result<[bool; 7], String> {
             Some(_) => day(words.next().unwrap_or_default())?,
             None => at,
         };
-        // A range may go over the end of the week.
+        // A range may wrap around the end of the week.
         for _ in 0..WEEK.len() {
             days[at] = true;
             if at == last {
@@ -113,25 +114,29 @@ fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     found.ok_or_else(|| format!("has {name:?} where a time zone such as UTC or Europe/Berlin belongs"))
 }
 
-impl Window {
+impl MaintenanceWindow {
     /// The times at which the window opens and closes, from the day before `now` on.
     fn times(&self, now: Timestamp) -> impl Iterator<Item = (Zoned, Zoned)> {
         let today = now.to_zoned(self.zone.clone()).date();
         let at = |date: Date, minutes: u16| {
-            let minutes = i64::from(minutes % DAY).minutes();
+            let minutes = i64::from(minutes % MINUTES_PER_DAY).minutes();
             date.to_datetime(jiff::civil::Time::midnight())
                 .checked_add(minutes)
                 .ok()?
                 .to_zoned(self.zone.clone())
                 .ok()
         };
-        (-1..HORIZON).filter_map(move |after| {
+        (-1..SEARCH_DAYS).filter_map(move |after| {
             let date = today.checked_add(after.days()).ok()?;
             let weekday = usize::try_from(date.weekday().to_monday_zero_offset()).ok()?;
             if !*self.days.get(weekday)? {
                 return None;
             }
-            let last = if self.end <= self.begin || self.end == DAY { date.tomorrow().ok()? } else { date };
+            let last = if self.end <= self.begin || self.end == MINUTES_PER_DAY {
+                date.tomorrow().ok()?
+            } else {
+                date
+            };
             // A change to daylight saving time may skip the entire window.
             Some((at(date, self.begin)?, at(last, self.end)?)).filter(|(opens, closes)| opens < closes)
         })
@@ -139,14 +144,15 @@ impl Window {
 }
 
 /// Whether any window is open. Without windows, the answer is always true.
-pub fn is_open(windows: &[Window], now: Timestamp) -> bool {
+pub fn is_open(windows: &[MaintenanceWindow], now: Timestamp) -> bool {
     let holds = |(opens, closes): (Zoned, Zoned)| opens.timestamp() <= now && now < closes.timestamp();
     windows.is_empty() || windows.iter().any(|window| window.times(now).any(holds))
 }
 
-pub fn next_opening(windows: &[Window], now: Timestamp) -> Option<Zoned> {
-    let next =
-        |window: &Window| window.times(now).map(|(opens, _)| opens).find(|opens| opens.timestamp() > now);
+pub fn next_opening(windows: &[MaintenanceWindow], now: Timestamp) -> Option<Zoned> {
+    let next = |window: &MaintenanceWindow| {
+        window.times(now).map(|(opens, _)| opens).find(|opens| opens.timestamp() > now)
+    };
     windows.iter().filter_map(next).min()
 }
 
@@ -154,7 +160,7 @@ pub fn next_opening(windows: &[Window], now: Timestamp) -> Option<Zoned> {
 mod tests {
     use super::*;
 
-    fn windows(texts: &[&str]) -> Vec<Window> {
+    fn windows(texts: &[&str]) -> Vec<MaintenanceWindow> {
         texts.iter().map(|text| text.parse().unwrap_or_else(|error| panic!("{error}"))).collect()
     }
 
@@ -207,7 +213,7 @@ mod tests {
             ("Sun 02:00-04:00 UTC please", "where a time zone"),
             ("Sun 2:00pm-4:00pm", "no end"),
         ] {
-            let error = text.parse::<Window>().expect_err(text).to_string();
+            let error = text.parse::<MaintenanceWindow>().expect_err(text).to_string();
             assert!(
                 error.contains(why) && error.contains("write for example \"Sun 02:00-04:00 UTC\""),
                 "{error}"
@@ -240,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn any_window_will_do_and_none_is_always() {
+    fn one_open_window_suffices_and_no_windows_means_always_open() {
         let both = windows(&["Sun 02:00-04:00", "Thu 11:00-13:00"]);
         let now = at("2026-12-24T12:00:00Z");
         assert!(is_open(&both, now) && is_open(&[], now) && !is_open(&both[..1], now));

@@ -1,12 +1,12 @@
 //! Estimates how much memory PostgreSQL needs with its parameters, and checks the limit of the container.
 //!
-//! Shared buffers, WAL buffers and the agent are surely used. A limit below their sum would kill every member
-//! under its first load, so it is refused. One query's `work_mem` and one `maintenance_work_mem` are upper
-//! bounds of operations that may never run. They are part of what the pod requests, and of a warning when a
-//! node has less.
+//! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum would get every
+//! member killed under load, so it is refused. `work_mem` and `maintenance_work_mem` limit operations that
+//! may never run. They are counted once each, and only for the pod's default request and for the warning
+//! about small nodes.
 //!
-//! Limits with huge pages and limits in the user's pod template are not checked. A value in an unknown form
-//! counts as its default, because PostgreSQL itself checks it.
+//! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. A
+//! parameter value that cannot be parsed counts as the default, because PostgreSQL validates it later.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,12 @@ use api::{PostgresClusterSpec, Size};
 const MIB: u64 = 1 << 20;
 /// Memory of the agent, the supervisor and a server with the smallest parameters.
 const BASE: u64 = 64 * MIB;
-/// How many of the parts are surely used.
+/// The first entries of [`parts`], which are always in use.
 const SURELY_USED: usize = 3;
+
+pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {
+    spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string())).collect()
+}
 
 /// Parses the value of a parameter as bytes. `unit` is the unit of a number without one.
 fn parse_bytes(value: &str, unit: u64) -> Option<u64> {
@@ -35,12 +39,12 @@ fn parse_bytes(value: &str, unit: u64) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// The memory that PostgreSQL needs, in bytes, and the sum as text.
+/// Returns the memory that PostgreSQL needs in bytes, and a breakdown for messages.
 pub fn needed(parameters: &BTreeMap<String, String>) -> (u64, String) {
     sum(&parts(parameters))
 }
 
-/// The parts of the memory. The first [`SURELY_USED`] are surely used.
+/// The name and size of each consumer of memory. The first [`SURELY_USED`] are always in use.
 fn parts(parameters: &BTreeMap<String, String>) -> [(&'static str, u64); 5] {
     let of = |name: &str, unit: u64, default: u64| {
         let value = parameters.iter().find(|(there, _)| there.eq_ignore_ascii_case(name));
@@ -50,7 +54,7 @@ fn parts(parameters: &BTreeMap<String, String>) -> [(&'static str, u64); 5] {
     [
         ("the server and its agent", BASE),
         ("shared_buffers", buffers),
-        // PostgreSQL's own choice when it is not set.
+        // The default is PostgreSQL's own formula.
         ("wal_buffers", of("wal_buffers", 8192, (buffers / 32).clamp(64 << 10, 16 * MIB))),
         ("maintenance_work_mem", of("maintenance_work_mem", 1024, 64 * MIB)),
         ("work_mem", of("work_mem", 1024, 4 * MIB)),
@@ -69,7 +73,7 @@ pub fn mebibytes(bytes: u64) -> String {
     format!("{}Mi", bytes.div_ceil(MIB))
 }
 
-/// Why the memory limit is too small.
+/// Returns a message if the memory limit is too small.
 pub fn find_refusal(spec: &PostgresClusterSpec, parameters: &BTreeMap<String, String>) -> Option<String> {
     let limits = &spec.resources.as_ref()?.limits;
     if limits.keys().any(|name| name.starts_with("hugepages-")) || template_limits(spec) {
@@ -97,8 +101,7 @@ fn template_limits(spec: &PostgresClusterSpec) -> bool {
     })
 }
 
-/// A warning that the smallest node has less memory than PostgreSQL needs. It is only given when there is no
-/// limit.
+/// Warns if the smallest node has less memory than PostgreSQL needs and the spec has no memory limit.
 pub fn find_warning<'a>(
     spec: &PostgresClusterSpec,
     nodes: impl Iterator<Item = (&'a str, &'a str)>,
@@ -106,8 +109,7 @@ pub fn find_warning<'a>(
     if spec.resources.as_ref().is_some_and(|resources| resources.limits.contains_key("memory")) {
         return None;
     }
-    let parameters = spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string()));
-    let (needed, how) = needed(&parameters.collect());
+    let (needed, how) = needed(&parameters_as_text(spec));
     let least = nodes
         .filter_map(|(name, memory)| Some((name, memory.parse::<Size>().ok()?)))
         .min_by_key(|(_, size)| *size);
@@ -128,9 +130,7 @@ mod tests {
 
     fn refused(more: &str) -> Option<String> {
         let spec = spec(more);
-        let parameters =
-            spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string()));
-        find_refusal(&spec, &parameters.collect())
+        find_refusal(&spec, &parameters_as_text(&spec))
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_and_the_users_own_limits_are_not_judged() {
+    fn huge_pages_and_the_users_own_limits_are_not_checked() {
         let large = "postgres: {parameters: {shared_buffers: 4GB}}";
         let limits = |more: &str| format!("resources: {{limits: {{memory: 1Gi{more}}}}}\n{large}");
         assert!(refused(&limits("")).is_some());
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_too_small_is_told_when_nothing_limits() {
+    fn a_small_node_causes_a_warning_if_there_is_no_limit() {
         let nodes = [("n1", "8Gi"), ("n2", "2Gi")];
         let large = spec("postgres: {parameters: {shared_buffers: 3GB}}");
         assert!(find_warning(&large, nodes.into_iter()).unwrap().contains("node n2 has 2048Mi"));

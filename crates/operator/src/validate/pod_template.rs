@@ -1,36 +1,34 @@
-//! Checks `spec.podTemplate` (K22): it may add and replace fields, except those that members need to work and
-//! those that reach the node.
+//! Checks `spec.podTemplate` (K22). It may add and replace any field, except fields that members depend on
+//! and fields that give access to the node.
 
 use api::{PostgresClusterSpec, names, names::labels};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;
 
-use super::refusal::Refusal;
+use super::refusal::SpecRefusal;
 use crate::host_access::host_access;
 
-/// Parses and checks the user's template. With `allow_host_access`, the template may reach the node.
+/// Parses and checks the user's template. With `allow_host_access`, the template may access the node.
 pub(super) fn check(
     spec: &PostgresClusterSpec,
     allow_host_access: bool,
-) -> Result<Option<PodTemplateSpec>, Refusal> {
+) -> Result<Option<PodTemplateSpec>, SpecRefusal> {
     let Some(value) = &spec.pod_template else { return Ok(None) };
     let template: PodTemplateSpec = serde_json::from_value(value.clone())
-        .map_err(|error| Refusal::PodTemplate { why: error.to_string() })?;
+        .map_err(|error| SpecRefusal::PodTemplate { why: error.to_string() })?;
     let understood = serde_json::to_value(&template).unwrap_or_default();
     if let Some(field) = unknown_field("", value, &understood) {
-        return Err(Refusal::PodTemplate { why: format!("{field} is no field of a pod") });
+        return Err(SpecRefusal::PodTemplate { why: format!("{field} is no field of a pod") });
     }
     let pod = template.spec.as_ref();
-    let refused = |field| Err(Refusal::PodTemplateField { field });
+    let refused = |field| Err(SpecRefusal::PodTemplateField { field });
     if pod.is_some_and(|pod| pod.service_account_name.is_some() || pod.service_account.is_some()) {
         return refused("spec.serviceAccountName");
     }
     if pod.and_then(|pod| pod.restart_policy.as_deref()).is_some_and(|policy| policy != "Always") {
         return refused("spec.restartPolicy");
     }
-    if pod.and_then(|pod| pod.hostname.as_ref()).is_some()
-        || pod.and_then(|pod| pod.subdomain.as_ref()).is_some()
-    {
+    if pod.is_some_and(|pod| pod.hostname.is_some() || pod.subdomain.is_some()) {
         return refused("spec.hostname");
     }
     let labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
@@ -45,13 +43,14 @@ pub(super) fn check(
     if !allow_host_access {
         let fields = host_access(&template);
         if !fields.is_empty() {
-            return Err(Refusal::HostAccess { fields: fields.join(", ") });
+            return Err(SpecRefusal::HostAccess { fields: fields.join(", ") });
         }
     }
     Ok(Some(template))
 }
 
-/// The first field of `written` that the typed form lost: a misspelt field must not be dropped in silence.
+/// Returns the first field of `written` that was lost in deserialization, so that a misspelled field is not
+/// silently dropped.
 fn unknown_field(path: &str, written: &Value, understood: &Value) -> Option<String> {
     let says_nothing = |value: &Value| match value {
         Value::Null => true,

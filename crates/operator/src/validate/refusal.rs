@@ -1,4 +1,4 @@
-//! Why a spec is refused.
+//! The reasons for refusing a spec, with their messages.
 
 use api::{
     cron::CronError,
@@ -9,11 +9,11 @@ use super::maintenance_windows::WindowError;
 
 /// The text is what the user sees in the condition and in the Event.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum SpecRefusal {
     /// The object lacks metadata that every API server writes.
     #[error("the object has no {0}")]
     Incomplete(&'static str),
-    /// Other objects derive their names from this one.
+    /// The cluster's name cannot serve as the prefix of other objects' names.
     #[error("metadata.name: {name:?} must be a DNS label of at most 40 characters that begins with a letter")]
     Name { name: String },
     #[error(
@@ -24,19 +24,16 @@ pub enum Refusal {
         "version: the operator has no image for PostgreSQL {major}; it has images for {known}, or write image"
     )]
     NoImage { major: i32, known: String },
-    /// More acknowledgements than standbys.
     #[error(
         "durability.acks: {acks} acknowledgements need more than {instances} instances; write acks: {} or less, or instances: {} or more", .instances - 1, .acks + 1
     )]
     TooManyAcks { acks: i32, instances: i32 },
     #[error(transparent)]
     Parameter(parameters::ParameterError),
-    /// PostgreSQL needs more memory than the limit allows.
     #[error("{0}")]
     Memory(String),
     #[error("postgres.hba[{index}]: {why}")]
     Hba { index: usize, why: hba::Refused },
-    /// A line takes a value from a Secret, but the spec names no Secret.
     #[error(
         "postgres.hba[{index}]: {option} takes its value from a Secret, and none is named; write its name in postgres.hbaSecret.name"
     )]
@@ -59,55 +56,51 @@ pub enum Refusal {
     RepositoryLocation(String, String),
     #[error("bootstrap.restore.cluster: the PostgresCluster {name} {why}")]
     RestoreSource { name: String, why: &'static str },
-    /// Another storage class than that of a volume that exists already.
     #[error(
         "spec.storage.storageClass: the volume of {claim} was made in the class {class} already; write {class}, or delete this cluster with its claims and create it anew"
     )]
     StorageClass { claim: String, class: String },
-    /// Two Services of one name.
     #[error("services: {name} would be two Services; choose another name")]
     ServiceName { name: String },
-    /// The annotation that forces a promotion cannot be parsed.
     #[error(
         "metadata.annotations[matriarch.dev/promote]: {why}; write for example {{\"member\": \"pg-1\", \"epoch\": 7, \"allowDataLoss\": true}}, with the epoch from the status, or remove it"
     )]
     Promote { why: String },
     #[error("podTemplate: is not a pod template: {why}")]
     PodTemplate { why: String },
-    /// The pod template sets a field that members need to work.
     #[error("podTemplate: {field} belongs to the operator; remove it")]
     PodTemplateField { field: &'static str },
-    /// Pods of the template could reach their node. `fields` has the path and value of each refused field.
+    /// Pods of the template could access their node. `fields` has the path and value of each refused field.
     #[error(
         "podTemplate: a pod could reach its node with {fields}, which the pod security standard baseline forbids; remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true"
     )]
     HostAccess { fields: String },
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Several(Vec<Refusal>),
+    Several(Vec<SpecRefusal>),
 }
 
 /// Collects refusals, so that a user learns of all of them at once.
 #[derive(Debug, Default)]
-pub struct Refusals(Vec<Refusal>);
+pub struct SpecRefusals(Vec<SpecRefusal>);
 
-impl Refusals {
-    /// Keeps the error of a check. Returns its result, if there is one.
-    pub fn keep<T>(&mut self, checked: Result<T, Refusal>) -> Option<T> {
+impl SpecRefusals {
+    /// Stores the error of a failed check, or returns the value of a successful one.
+    pub fn keep<T>(&mut self, checked: Result<T, SpecRefusal>) -> Option<T> {
         checked.map_err(|refusal| self.0.push(refusal)).ok()
     }
 
-    /// The result of all checks: `checked`, if none failed.
-    pub fn finish<T>(mut self, checked: Option<T>) -> Result<T, Refusal> {
+    /// Returns `checked` if no check has failed, and otherwise all refusals.
+    pub fn finish<T>(mut self, checked: Option<T>) -> Result<T, SpecRefusal> {
         match checked {
             Some(checked) if self.0.is_empty() => Ok(checked),
             _ if self.0.len() == 1 => Err(self.0.remove(0)),
-            _ => Err(Refusal::Several(self.0)),
+            _ => Err(SpecRefusal::Several(self.0)),
         }
     }
 }
 
-impl Extend<Refusal> for Refusals {
-    fn extend<I: IntoIterator<Item = Refusal>>(&mut self, refusals: I) {
+impl Extend<SpecRefusal> for SpecRefusals {
+    fn extend<I: IntoIterator<Item = SpecRefusal>>(&mut self, refusals: I) {
         self.0.extend(refusals);
     }
 }

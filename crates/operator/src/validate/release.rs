@@ -3,18 +3,18 @@
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Release {
+pub struct PostgresRelease {
     pub major: i32,
     pub minor: u32,
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for PostgresRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
     }
 }
 
-impl Release {
+impl PostgresRelease {
     /// Parses `17.12` and texts that begin with it, such as `17.12-bookworm`. `17`, `17-alpine` and `19rc1`
     /// name no minor version.
     pub fn parse(text: &str) -> Option<Self> {
@@ -49,15 +49,15 @@ mod tests {
             ("registry.example:5000/postgres", None),
             ("postgres@sha256:17.12", None),
         ] {
-            let found = Release::of_image(image, 17).map(|release| release.to_string());
+            let found = PostgresRelease::of_image(image, 17).map(|release| release.to_string());
             assert_eq!(found.as_deref(), wanted, "{image}");
         }
     }
 
     #[test]
     fn releases_are_compared_as_numbers() {
-        let release = |text| Release::parse(text).unwrap();
+        let release = |text| PostgresRelease::parse(text).unwrap();
         assert!(release("17.9") < release("17.12"));
-        assert_eq!(Release::parse("19rc1"), None);
+        assert_eq!(PostgresRelease::parse("19rc1"), None);
     }
 }

@@ -2,11 +2,11 @@
 
 use api::{PostgresCluster, Repository};
 
-use super::refusal::Refusal;
+use super::refusal::SpecRefusal;
 use crate::dereference::ObservedCluster;
 
-/// Returns the cluster as if its spec named the repository of the source itself.
-pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Refusal> {
+/// Returns a copy of the cluster whose spec names the source cluster's repository directly.
+pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, SpecRefusal> {
     let mut cluster = observed.cluster.clone();
     let spec = &mut cluster.spec;
     let Some((name, restore)) =
@@ -14,12 +14,13 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Ref
     else {
         return Ok(cluster);
     };
-    // Pods keep pgBackRest after the restore, because another pod template would replace them.
+    // Keep `spec.backup` set after the restore. Removing pgBackRest would change the template and replace all
+    // pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);
     }
-    let refuse = |why| Refusal::RestoreSource { name: name.clone(), why };
+    let refuse = |why| SpecRefusal::RestoreSource { name: name.clone(), why };
     let source = observed.objects.restore_source.as_ref().ok_or_else(|| refuse(MISSING))?;
     let repository =
         source.spec.backup.as_ref().and_then(|it| it.find_written(restore.repository.as_deref()));
@@ -37,7 +38,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Ref
     if restore.cluster_uid.is_none() {
         restore.cluster_uid = Some(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
     }
-    // No repository of the user can have a slash in its name.
+    // Users cannot put a slash into a repository's name, so this name cannot collide.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));

@@ -1,10 +1,10 @@
-//! What `spec.backup` changes in a cluster's objects, and that nothing changes without it.
+//! Tests how `spec.backup` changes a cluster's objects, and that nothing changes without it.
 
 use std::collections::BTreeSet;
 
-use crate::common::{MINIMAL, cluster, defaults, validated, with_spec};
+use crate::common::{MINIMAL, accepted, cluster, defaults, plain_settings, with_spec};
 use operator::{
-    build::{backup, config_map, plan::actions::MemberInstructions, pod, rbac},
+    build::{backup, pod, rbac},
     config::Defaults,
     dereference::{choices::Choices, facts::template_hash},
     validate::{
@@ -19,7 +19,7 @@ const BACKUP: &str =
 #[test]
 fn a_pod_has_pgbackrest_only_with_backups() {
     let pod = |spec: &str| {
-        let template = pod::template(&validated(&with_spec(spec)).unwrap());
+        let template = pod::template(&accepted(spec));
         let hash = template_hash(template.metadata.as_ref()).map(str::to_owned);
         (serde_json::to_string(&template.spec).unwrap(), hash)
     };
@@ -38,7 +38,7 @@ fn a_pod_has_pgbackrest_only_with_backups() {
 #[test]
 fn members_read_the_secrets_of_their_repositories_and_no_others() {
     let secrets = |spec: &str| {
-        let cluster = validated(&with_spec(spec)).unwrap();
+        let cluster = accepted(spec);
         let mut role = rbac::role(&cluster, &BTreeSet::new());
         let before = role.clone();
         backup::allow_secrets(&mut role, &cluster);
@@ -53,16 +53,14 @@ fn members_read_the_secrets_of_their_repositories_and_no_others() {
 
 #[test]
 fn a_key_is_made_unless_the_user_has_one() {
-    let cluster = |spec: &str| validated(&with_spec(spec)).unwrap();
-    assert!(backup::key_secret(&cluster("")).is_none());
-    let key = backup::key_secret(&cluster(BACKUP)).unwrap();
+    assert!(backup::key_secret(&accepted("")).is_none());
+    let key = backup::key_secret(&accepted(BACKUP)).unwrap();
     assert_eq!(key.metadata.owner_references, None, "it stays when the cluster is deleted");
     assert!(key.data.unwrap()["passphrase"].0.len() >= 32);
-    let own = cluster(&BACKUP.replace("name: main,", "name: main, encryptionSecret: mine,"));
+    let own = accepted(&BACKUP.replace("name: main,", "name: main, encryptionSecret: mine,"));
     assert!(backup::key_secret(&own).is_none());
-    let told = config_map::member_settings(&cluster(BACKUP), &MemberInstructions::default(), &[]);
-    let told = told.backup.unwrap().repositories.remove(0).encryption_secret;
-    assert_eq!(told.as_deref(), Some("pg-backup-key"));
+    let repository = plain_settings(&accepted(BACKUP)).backup.unwrap().repositories.remove(0);
+    assert_eq!(repository.encryption_secret.as_deref(), Some("pg-backup-key"));
 }
 
 #[test]

@@ -1,9 +1,6 @@
-//! The objects that a manifest becomes: those of the minimal manifest as snapshots, and important fields by
-//! rule.
+//! Tests the built objects: snapshots for the minimal manifest, and assertions about important fields.
 
-use std::collections::BTreeSet;
-
-use crate::common::{MINIMAL, cluster, validated, with_spec};
+use crate::common::{accepted, plain_settings, pod_names};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -25,7 +22,7 @@ use operator::{
 };
 
 fn minimal() -> ValidatedCluster {
-    validated(&cluster(MINIMAL)).expect("the minimal manifest")
+    accepted("")
 }
 
 #[test]
@@ -47,7 +44,7 @@ fn services_of_the_minimal_manifest() {
 #[test]
 fn rights_of_the_minimal_manifest() {
     let cluster = minimal();
-    let role = rbac::role(&cluster, &cluster.pods(3).into_iter().collect());
+    let role = rbac::role(&cluster, &pod_names(3));
     insta::assert_yaml_snapshot!((rbac::service_account(&cluster), &role, rbac::role_binding(&cluster)));
     for rule in role.rules.unwrap() {
         let unnamed = rule.resource_names.is_none();
@@ -72,7 +69,7 @@ fn policy_of_the_minimal_manifest() {
     insta::assert_yaml_snapshot!(policy());
 }
 
-/// Side-cars have ports that the operator does not know.
+/// Sidecars may use ports that the operator does not know.
 #[test]
 fn every_port_but_8007_and_8009_is_open_to_all_pods() {
     let rules = policy().spec.unwrap().ingress.unwrap();
@@ -98,7 +95,7 @@ fn every_port_but_8007_and_8009_is_open_to_all_pods() {
 #[test]
 fn k16_one_member_at_a_time_may_be_evicted_also_when_it_is_the_only_one() {
     for spec in ["", "  instances: 1"] {
-        let budget = disruption_budget::build(&validated(&with_spec(spec)).unwrap()).spec.unwrap();
+        let budget = disruption_budget::build(&accepted(spec)).spec.unwrap();
         let most = budget.max_unavailable.and_then(|most| serde_json::to_value(most).ok());
         assert_eq!((most, budget.min_available), (Some(1.into()), None));
     }
@@ -106,16 +103,17 @@ fn k16_one_member_at_a_time_may_be_evicted_also_when_it_is_the_only_one() {
 
 #[test]
 fn settings_of_the_minimal_manifest() {
-    let wishes = MemberInstructions {
-        members: minimal().pods(3).into_iter().collect(),
-        ..MemberInstructions::default()
-    };
-    insta::assert_json_snapshot!(config_map::member_settings(&minimal(), &wishes, &["IPv4".to_owned()]));
+    let instructions = MemberInstructions { members: pod_names(3), ..MemberInstructions::default() };
+    insta::assert_json_snapshot!(config_map::member_settings(
+        &minimal(),
+        &instructions,
+        &["IPv4".to_owned()]
+    ));
 }
 
 #[test]
 fn k9_users_own_context_replaces_the_defaults_and_nothing_else() {
-    let template = pod::template(&validated(&with_spec("  securityContext: {}")).unwrap());
+    let template = pod::template(&accepted("  securityContext: {}"));
     let context = template.spec.unwrap().security_context.unwrap();
     assert_eq!((context.run_as_user, context.fs_group), (None, None));
     assert_eq!(context.run_as_non_root, Some(true));
@@ -125,7 +123,7 @@ fn k9_users_own_context_replaces_the_defaults_and_nothing_else() {
 fn a_pod_with_limits_can_be_guaranteed_and_pass_a_quota() {
     let amounts = "{cpu: 2, memory: 4Gi}";
     let spec = format!("  resources: {{requests: {amounts}, limits: {amounts}}}");
-    let pod = pod::template(&validated(&with_spec(&spec)).unwrap()).spec.unwrap();
+    let pod = pod::template(&accepted(&spec)).spec.unwrap();
     let containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
     for container in containers {
         let resources = container.resources.clone().unwrap();
@@ -155,14 +153,14 @@ fn k7_liveness_asks_pid_1_only() {
         (Some(1), Some(1), Some(3))
     );
     assert_eq!(liveness.termination_grace_period_seconds, Some(1));
-    assert_eq!(liveness.initial_delay_seconds, Some(2), "failures of a killed container are not counted on");
+    assert_eq!(liveness.initial_delay_seconds, Some(2), "failures of the killed container must not count");
     assert!(container.startup_probe.is_none());
 }
 
 #[test]
 fn k22_the_users_template_adds_and_replaces() {
     let spec = "  podTemplate: {metadata: {annotations: {a: b}}, spec: {terminationGracePeriodSeconds: 60, containers: [{name: postgres, env: [{name: TZ, value: UTC}]}, {name: side, image: x}]}}";
-    let template = pod::template(&validated(&with_spec(spec)).unwrap());
+    let template = pod::template(&accepted(spec));
     let pod = template.spec.unwrap();
     assert_eq!(pod.termination_grace_period_seconds, Some(60));
     let of_supervisor = pod.containers[0].env.iter().flatten();
@@ -175,7 +173,7 @@ fn k22_the_users_template_adds_and_replaces() {
 
 #[test]
 fn only_what_needs_a_new_pod_changes_the_hash() {
-    let hash = |spec: &str| pod::inputs_hash(&validated(&with_spec(spec)).unwrap());
+    let hash = |spec: &str| pod::inputs_hash(&accepted(spec));
     let same = hash("");
     for spec in ["  instances: 5", "  postgres: {parameters: {work_mem: 1MB}}", "  durability: {mode: async}"]
     {
@@ -196,20 +194,12 @@ fn passwords_and_uris_of_the_application() {
         ..Secret::default()
     };
     let secret = secrets::app(&minimal(), Some(&there), "CA");
-    assert_eq!(
-        secret.metadata.resource_version.as_deref(),
-        Some("7"),
-        "one that its user changes right now is not put back"
-    );
+    assert_eq!(secret.metadata.resource_version.as_deref(), Some("7"), "the write has a precondition");
     assert_eq!(secrets::app(&minimal(), None, "CA").metadata.resource_version, None);
     let text = |key: &str| secrets::text(&secret, key).unwrap();
     assert_eq!(text("host"), "pg-pgwrite.shop.svc");
     let uri = "postgresql://app:p%2Fw@pg-pgwrite.shop.svc:5432/app?sslmode=require";
-    assert_eq!(
-        text("uri"),
-        uri,
-        "drivers send parameters that they do not know to the server, which refuses them"
-    );
+    assert_eq!(text("uri"), uri, "the server refuses unknown parameters that drivers pass on");
     assert!(text("libpq-uri").starts_with(&format!("{uri}&")));
     for setting in ["connect_timeout=", "keepalives=1", "tcp_user_timeout="] {
         assert!(text("libpq-uri").contains(setting), "K6");
@@ -255,15 +245,17 @@ fn the_application_finds_every_part_under_the_names_that_tools_expect() {
 fn certificates_are_kept_until_two_thirds_of_their_life() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     let cluster = minimal();
-    let made =
-        certificates::build(&cluster, &CertificateSecrets::default(), &Acknowledgements::new(), now).unwrap();
+    let build = |cluster: &ValidatedCluster, existing: &CertificateSecrets, now| {
+        certificates::build(cluster, existing, &Acknowledgements::new(), now).unwrap()
+    };
+    let made = build(&cluster, &CertificateSecrets::default(), now);
     let existing = CertificateSecrets {
         authority: Some(made.authority.clone()),
         server: Some(made.server.clone()),
         peer: Some(made.peer.clone()),
         client: Some(made.client.clone()),
     };
-    let same = certificates::build(&cluster, &existing, &Acknowledgements::new(), now).unwrap();
+    let same = build(&cluster, &existing, now);
     assert_eq!((&same.authority, &same.server, &same.peer), (&made.authority, &made.server, &made.peer));
     assert!(
         !made.server.data.as_ref().unwrap().contains_key("ca.key"),
@@ -271,17 +263,17 @@ fn certificates_are_kept_until_two_thirds_of_their_life() {
     );
 
     let later = now + jiff::SignedDuration::from_hours(24 * 61);
-    let renewed = certificates::build(&cluster, &existing, &Acknowledgements::new(), later).unwrap();
+    let renewed = build(&cluster, &existing, later);
     assert_ne!(renewed.server, made.server);
     assert_eq!(renewed.authority, made.authority);
 
-    let renamed = validated(&with_spec("  services: {write: {name: pgwrite}}")).unwrap();
-    let other = certificates::build(&renamed, &existing, &Acknowledgements::new(), now).unwrap();
+    let renamed = accepted("  services: {write: {name: pgwrite}}");
+    let other = build(&renamed, &existing, now);
     assert_ne!(other.server, made.server, "it must carry the new name");
     assert_eq!(other.peer, made.peer);
 
     let lost = CertificateSecrets { authority: None, ..existing };
-    let replaced = certificates::build(&cluster, &lost, &Acknowledgements::new(), now).unwrap();
+    let replaced = build(&cluster, &lost, now);
     let trusted = secrets::text(&replaced.peer, "ca.crt").unwrap();
     assert_eq!(
         trusted.matches("BEGIN CERTIFICATE").count(),
@@ -292,8 +284,7 @@ fn certificates_are_kept_until_two_thirds_of_their_life() {
 
 #[test]
 fn the_role_names_members_before_replicas_grow() {
-    let pods: BTreeSet<String> = minimal().pods(5).into_iter().collect();
-    let role = rbac::role(&minimal(), &pods);
+    let role = rbac::role(&minimal(), &pod_names(5));
     let of_pods =
         role.rules.unwrap().into_iter().find(|rule| rule.resources == Some(vec!["pods".into()])).unwrap();
     assert_eq!(of_pods.resource_names.unwrap().len(), 5);
@@ -301,26 +292,24 @@ fn the_role_names_members_before_replicas_grow() {
 
 #[test]
 fn members_read_the_passwords_of_pg_hba_conf_without_a_change_of_their_pods() {
-    let named = validated(&with_spec("  postgres: {hbaSecret: {name: pg-ldap}}")).unwrap();
+    let named = accepted("  postgres: {hbaSecret: {name: pg-ldap}}");
     let secrets = |cluster: &ValidatedCluster| {
-        let rules = rbac::role(cluster, &cluster.pods(3).into_iter().collect()).rules.unwrap();
+        let rules = rbac::role(cluster, &pod_names(3)).rules.unwrap();
         let mut of_secrets = rules.into_iter().filter(|rule| rule.resources == Some(vec!["secrets".into()]));
         of_secrets.next().unwrap().resource_names.unwrap()
     };
     let more: Vec<String> =
         secrets(&named).into_iter().filter(|name| !secrets(&minimal()).contains(name)).collect();
     assert_eq!(more, ["pg-ldap"]);
-    let told = config_map::member_settings(&named, &MemberInstructions::default(), &["IPv4".to_owned()]);
-    assert_eq!(told.postgres.hba_secret.as_deref(), Some("pg-ldap"));
+    assert_eq!(plain_settings(&named).postgres.hba_secret.as_deref(), Some("pg-ldap"));
     assert_eq!(pod::template(&named), pod::template(&minimal()));
 }
 
 #[test]
 fn members_may_read_the_sql_of_a_new_cluster_by_name_and_nothing_else() {
     let files = "  bootstrap: {init: {sql: [{configMap: {name: first, key: a}}, {configMap: {name: first, key: b}}]}}";
-    let cluster = validated(&with_spec(files)).unwrap();
-    let pods = cluster.pods(3).into_iter().collect();
-    let before = rbac::role(&cluster, &pods);
+    let cluster = accepted(files);
+    let before = rbac::role(&cluster, &pod_names(3));
     let mut role = before.clone();
     rbac::allow_init_sql(&mut role, &cluster);
     let added = role.rules.unwrap().split_off(before.rules.as_ref().unwrap().len());
@@ -331,33 +320,32 @@ fn members_may_read_the_sql_of_a_new_cluster_by_name_and_nothing_else() {
 }
 
 #[test]
-fn a_pause_is_told_and_nothing_else_changes() {
+fn a_pause_changes_only_the_paused_flag_in_the_settings() {
     let mut cluster = minimal();
-    let wishes =
+    let instructions =
         MemberInstructions { handover_away: ["pg-0".to_owned()].into(), ..MemberInstructions::default() };
-    let before = config_map::member_settings(&cluster, &wishes, &["IPv4".to_owned()]);
+    let before = config_map::member_settings(&cluster, &instructions, &["IPv4".to_owned()]);
     let there = config_map::settings(&cluster, &before).unwrap();
     cluster.spec.paused = true;
     cluster.spec.instances = 5;
-    let told = config_map::paused(&cluster, &there).unwrap().expect("not told yet");
-    let text = &told.data.as_ref().unwrap()[api::names::SETTINGS_KEY];
+    let paused = config_map::paused(&cluster, &there).unwrap().expect("the settings lack the pause");
+    let text = &paused.data.as_ref().unwrap()[api::names::SETTINGS_KEY];
     assert_eq!(api::MemberSettings::from_json(text).unwrap(), before.paused());
-    assert_eq!(config_map::paused(&cluster, &told).unwrap(), None, "once");
+    assert_eq!(config_map::paused(&cluster, &paused).unwrap(), None, "the pause is written once");
 }
 
 #[test]
 fn services_are_published_as_the_spec_says_each_on_its_own() {
-    let cluster = validated(&with_spec(
+    let cluster = accepted(
         "  services: {write: {type: LoadBalancer, annotations: {lb.example/internal: 'true'}}, read: {type: NodePort}}",
-    ))
-    .unwrap();
+    );
     let (write, read) = (services::write(&cluster), services::read(&cluster));
     let type_of = |service: &k8s_openapi::api::core::v1::Service| service.spec.clone().unwrap().type_;
     assert_eq!(type_of(&write).as_deref(), Some("LoadBalancer"));
     assert_eq!(type_of(&read).as_deref(), Some("NodePort"));
     let annotations = [("lb.example/internal".to_owned(), "true".to_owned())].into();
     assert_eq!(write.metadata.annotations, Some(annotations));
-    assert_eq!(read.metadata.annotations, None, "not the other's");
+    assert_eq!(read.metadata.annotations, None, "each Service has its own annotations");
     for service in [&write, &read] {
         assert!(service.spec.as_ref().unwrap().selector.is_none(), "K1, whatever the type");
     }

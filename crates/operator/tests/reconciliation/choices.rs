@@ -1,19 +1,19 @@
-//! The choices of the operator stay, and members cannot change them (K24). The image of PostgreSQL follows
-//! the operator's default when `spec.update` allows that.
+//! The operator's choices are stable, and members cannot change them (K24). The PostgreSQL image follows the
+//! operator's default when `spec.update` allows that.
 
-use crate::common::{MINIMAL, cluster, defaults, nothing, observed_at, validated, with_spec};
+use crate::common::{
+    MINIMAL, accepted, cluster, defaults, member_pod, nothing, observed_at, plain_settings, rolled_out,
+    with_spec,
+};
 use api::{Pinned, PostgresCluster, PostgresClusterStatus, conditions::reasons, names::labels::RESTARTED_AT};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use operator::{
-    build::{config_map, plan::actions::MemberInstructions, pod, stateful_set},
+    build::{config_map, pod},
     config::Defaults,
-    dereference::{
-        choices::Choices, facts::template_hash, objects::ObservedObjects, template_memory::TemplateMemory,
-    },
-    validate::{cluster::ValidatedCluster, image_update::PostponedImage, refusal::Refusal, validate},
+    dereference::{choices::Choices, facts::template_hash, objects::ObservedObjects},
+    validate::{cluster::ValidatedCluster, image_update::PostponedImage, refusal::SpecRefusal, validate},
 };
-use serde_json::json;
 
 const THURSDAY: &str = "2026-12-24T12:00:00Z";
 const IN_WINDOW: &str = "2026-12-27T03:00:00Z";
@@ -28,48 +28,36 @@ fn newer_operator() -> Defaults {
     newer
 }
 
-/// The same with a newer image of PostgreSQL 17.
+/// An upgraded operator that also has a newer image of PostgreSQL 17.
 fn newer_image() -> Defaults {
     let mut newer = newer_operator();
     newer.images.insert(17, NEW.to_owned());
     newer
 }
 
-/// Builds the objects that an upgraded operator finds: those of this cluster, with three ready members.
+/// The objects that an upgraded operator finds for this cluster, with three ready members.
 fn left_by(made: &ValidatedCluster) -> ObservedObjects {
-    let template = pod::template(made);
-    let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };
-    let settings = config_map::member_settings(made, &MemberInstructions::default(), &[]);
-    let ready = |ordinal: u8| {
-        let pod = json!({
-            "metadata": {"name": format!("pg-{ordinal}"), "uid": format!("uid-{ordinal}")},
-            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
-        });
-        serde_json::from_value::<Pod>(pod).unwrap()
-    };
     ObservedObjects {
-        stateful_set: Some(stateful_set::build(made, 3, template)),
-        templates: Some(config_map::templates(made, memory.to_data())),
-        settings: Some(config_map::settings(made, &settings).unwrap()),
-        pods: (0..3).map(ready).collect(),
-        ..nothing()
+        settings: Some(config_map::settings(made, &plain_settings(made)).unwrap()),
+        pods: (0..3).map(|ordinal| member_pod(ordinal, true)).collect(),
+        ..rolled_out(made)
     }
 }
 
 /// A cluster that was made with the first defaults and has data.
 fn made() -> (Choices, ObservedObjects) {
-    let first = validated(&cluster(MINIMAL)).unwrap();
+    let first = accepted("");
     let observed = left_by(&first);
     (first.choices, observed)
 }
 
-/// The cluster as an operator with these defaults finds it, and the image whose roll-out is postponed.
+/// Validates the cluster at the time `now`. Also returns the image whose roll-out is postponed, if any.
 fn found_at(
     now: &str,
     cluster: &PostgresCluster,
     observed: &ObservedObjects,
     defaults: &Defaults,
-) -> Result<(ValidatedCluster, Option<PostponedImage>), Refusal> {
+) -> Result<(ValidatedCluster, Option<PostponedImage>), SpecRefusal> {
     let now: Timestamp = now.parse().unwrap();
     let validation = validate(&observed_at(now, cluster, observed), defaults);
     Ok((validation.cluster?, validation.image.postponed))
@@ -79,7 +67,7 @@ fn choices(cluster: &PostgresCluster, observed: &ObservedObjects, defaults: &Def
     found_at(THURSDAY, cluster, observed, defaults).unwrap().0.choices
 }
 
-/// A member may write this.
+/// A status that a compromised member could write.
 fn reported(version: i32) -> PostgresClusterStatus {
     let pinned = Pinned { version, image: Some("evil".to_owned()), agent_image: "evil".to_owned() };
     PostgresClusterStatus { pinned: Some(pinned), ..PostgresClusterStatus::default() }
@@ -100,12 +88,12 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let mut cluster = with_spec("  update: {strategy: manual}");
     cluster.status = Some(reported(18));
     let (first, there) = made();
-    // Whether an older agent obeys `superuserLogin` is stored nowhere else.
+    // Only the lost choices stored the agent's revision, so the oldest is assumed.
     let first = Choices { agent_revision: 0, ..first };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");
 
-    // A claim template changes only with a new StatefulSet, and an operator may die between the two.
+    // Changing a claim template recreates the StatefulSet, and the operator may crash while it is missing.
     let mut without_set =
         ObservedObjects { stateful_set: None, claims: vec![PersistentVolumeClaim::default()], ..there };
     without_set.templates.as_mut().unwrap().data.as_mut().unwrap().remove("choices.json");
@@ -113,7 +101,7 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
 
     let nothing_left = ObservedObjects { claims: without_set.claims, ..nothing() };
     let made = choices(&cluster, &nothing_left, &newer_image());
-    assert_eq!(made.version, 18, "a number can select nothing but an image of the operator's own");
+    assert_eq!(made.version, 18, "the status can only select a default image");
     assert_eq!(made.image.as_ref(), newer_image().images.get(&18));
     assert_eq!(made.agent_image, newer_image().agent_image);
 }
@@ -141,21 +129,14 @@ fn a_new_default_image_waits_for_the_window_and_goes_on_after_it() {
     assert_eq!(held.choices, first);
     let waiting = waiting.unwrap();
     assert_eq!((waiting.image.as_str(), waiting.current.as_str()), (NEW, "registry.test/postgres:17"));
-    assert!(
-        waiting.postponement.until.contains("opens on Sun 2026-12-27 02:00 UTC"),
-        "{}",
-        waiting.postponement.until
-    );
-    assert_eq!(
-        waiting.postponement.begins,
-        Some("2026-12-27T02:00:00Z".parse().unwrap()),
-        "when to reconcile again"
-    );
+    let postponement = waiting.postponement;
+    assert!(postponement.until.contains("opens on Sun 2026-12-27 02:00 UTC"), "{postponement:?}");
+    assert_eq!(postponement.begins, Some("2026-12-27T02:00:00Z".parse().unwrap()), "when to reconcile again");
 
     let mut without_one = observed.clone();
     without_one.pods.pop();
     let (held, waiting) = found_at(IN_WINDOW, &cluster, &without_one, &newer_image()).unwrap();
-    assert_eq!(held.choices, first, "it would go on when pg-2 is back, whenever that is");
+    assert_eq!(held.choices, first, "the roll-out could outlast the window");
     assert_eq!(waiting.unwrap().postponement.reason, reasons::MEMBERS_MISSING);
 
     let (begun, waiting) = found_at(IN_WINDOW, &cluster, &observed, &newer_image()).unwrap();
@@ -191,11 +172,11 @@ fn a_restart_of_all_members_brings_the_newest_images_whatever_the_strategy_is() 
 }
 
 #[test]
-fn an_image_of_the_users_own_can_be_taken_back() {
+fn the_users_own_image_can_be_reverted() {
     let mut own = with_spec("  update: {strategy: manual}\n  image: mine");
     let (first, observed) = made();
     let (tried, _) = found_at(THURSDAY, &own, &observed, &newer_image()).unwrap();
-    assert_eq!((tried.image.as_str(), &tried.choices), ("mine", &first), "taking it back must undo it");
+    assert_eq!((tried.image.as_str(), &tried.choices), ("mine", &first), "the former image is remembered");
 
     let proved = left_by(&tried);
     let (proved, _) = found_at(THURSDAY, &own, &proved, &newer_image()).unwrap();

@@ -1,17 +1,20 @@
-//! A cluster from YAML and what is there of it, as an API server would hand them out.
+//! Fixtures: clusters from YAML, and their objects as an API server would return them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use api::PostgresCluster;
+use api::{MemberSettings, PostgresCluster};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use kubernetes::record::RecordRead;
 use operator::{
+    build::{config_map, plan::actions::MemberInstructions, pod, stateful_set},
     config::Defaults,
     dereference::{
         ObservedCluster,
         objects::{CertificateSecrets, ObservedObjects},
+        template_memory::TemplateMemory,
     },
-    validate::{choices::EarlierChoices, cluster::ValidatedCluster, refusal::Refusal, validate_spec},
+    validate::{choices::EarlierChoices, cluster::ValidatedCluster, refusal::SpecRefusal, validate_spec},
 };
 use serde_json::{Value, json};
 
@@ -43,8 +46,47 @@ pub(crate) fn defaults() -> Defaults {
     }
 }
 
-pub(crate) fn validated(cluster: &PostgresCluster) -> Result<ValidatedCluster, Refusal> {
+pub(crate) fn validated(cluster: &PostgresCluster) -> Result<ValidatedCluster, SpecRefusal> {
     validate_spec(cluster, None, &defaults(), &EarlierChoices::default())
+}
+
+/// The validated minimal manifest with these additional lines in its spec.
+pub(crate) fn accepted(spec: &str) -> ValidatedCluster {
+    validated(&with_spec(spec)).unwrap()
+}
+
+pub(crate) fn pod_names(count: u32) -> BTreeSet<String> {
+    (0..count).map(|ordinal| api::names::pod("pg", ordinal)).collect()
+}
+
+/// A running pod with the template hash `h`, created on 2026-01-01 at 00:00.
+pub(crate) fn member_pod(ordinal: u8, ready: bool) -> Pod {
+    let ready = if ready { "True" } else { "False" };
+    parse(json!({
+        "metadata": {"name": format!("pg-{ordinal}"), "uid": format!("uid-{ordinal}"),
+            "creationTimestamp": "2026-01-01T00:00:00Z", "annotations": {"matriarch.dev/template-hash": "h"}},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
+    }))
+}
+
+pub(crate) fn parse<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+/// The members' settings when the plan has no instructions for them.
+pub(crate) fn plain_settings(cluster: &ValidatedCluster) -> MemberSettings {
+    config_map::member_settings(cluster, &MemberInstructions::default(), &[])
+}
+
+/// The StatefulSet and the template ConfigMap of a cluster whose pod template is the last good one.
+pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
+    let template = pod::template(cluster);
+    let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };
+    ObservedObjects {
+        stateful_set: Some(stateful_set::build(cluster, 3, template)),
+        templates: Some(config_map::templates(cluster, memory.to_data())),
+        ..nothing()
+    }
 }
 
 /// A cluster with these objects, as the first step of a reconciliation returns it.
@@ -56,7 +98,7 @@ pub(crate) fn observed_at(
     ObservedCluster::new(cluster.clone(), objects.clone(), now)
 }
 
-/// Nothing is there.
+/// The objects of a new cluster, of which none exists yet.
 pub(crate) fn nothing() -> ObservedObjects {
     ObservedObjects {
         record: RecordRead::Missing,
@@ -74,18 +116,35 @@ pub(crate) fn nothing() -> ObservedObjects {
         hosts: BTreeMap::new(),
         warnings: BTreeMap::new(),
         references: String::new(),
-        slices: Vec::new(),
-        slice_names: Vec::new(),
+        slices: BTreeMap::new(),
     }
 }
 
-/// A record of this content, as it is read.
-pub(crate) fn record(content: &Value) -> RecordRead {
-    let holder = content["leader"]["name"].as_str();
-    let lease = json!({
+/// The Lease that stores this record.
+pub(crate) fn lease(record: &Value) -> Value {
+    json!({
         "metadata": {"name": "pg", "uid": "lease", "resourceVersion": "1",
-            "annotations": {"matriarch.dev/record": content.to_string()}},
-        "spec": {"holderIdentity": holder, "leaseTransitions": content["epoch"]},
-    });
-    RecordRead::of(serde_json::from_value(lease).expect("a lease"))
+            "annotations": {"matriarch.dev/record": record.to_string()}},
+        "spec": {"holderIdentity": record["leader"]["name"], "leaseTransitions": record["epoch"]},
+    })
+}
+
+pub(crate) fn record(content: &Value) -> RecordRead {
+    RecordRead::of(parse(lease(content)))
+}
+
+/// The JSON of a record in which `pg-0` leads in this epoch.
+pub(crate) fn led_by_pg_0(epoch: u64, electorates: &Value) -> Value {
+    json!({
+        "phase": "running", "clusterUid": "the-first", "systemIdentifier": 7_345_000_000_000_000_001_u64,
+        "epoch": epoch, "timeline": 3, "history": [], "historyCount": 3, "electorates": electorates,
+        "leader": {"name": "pg-0", "podUid": "uid-0", "boot": "00000000000000aa",
+            "incarnation": "0000000000000000", "node": "node1"},
+    })
+}
+
+/// The record of a cluster that has never had data.
+pub(crate) fn uninitialised_record() -> RecordRead {
+    record(&json!({"phase": "uninitialised", "clusterUid": "the-first", "epoch": 0, "timeline": 0,
+        "history": [], "historyCount": 0, "electorates": []}))
 }

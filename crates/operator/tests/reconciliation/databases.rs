@@ -3,28 +3,28 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
-use crate::common::{MINIMAL, cluster};
+use crate::{
+    common::{MINIMAL, cluster},
+    fake_api::{failure, fake_api},
+};
 use api::databases::WantedObjects;
-use http::{Request, Response};
-use kube::{Client, client::Body, runtime::controller::Action};
-use kubernetes::Calls;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kube::runtime::controller::Action;
 use operator::databases::{DatabasesContext, reconcile_resources};
 use postgres::scram::Verifier;
 use serde_json::{Value, json};
 
-/// A namespace that the operator has no rights in.
+/// The operator has no rights in this namespace.
 const CLOSED: &str = "closed";
 
-/// Objects by `<plural>/<name>`, and how many were written.
+/// Holds the objects by `<plural>/<name>`, and the number of writes.
 #[derive(Clone, Default)]
-struct Server(Arc<Mutex<(BTreeMap<String, Value>, u32)>>);
+struct InMemoryApiServer(Arc<Mutex<(BTreeMap<String, Value>, u32)>>);
 
-impl Server {
+impl InMemoryApiServer {
     fn answer(&self, method: &str, path: &str, sent: &Value) -> Option<Value> {
         let mut state = self.0.lock().unwrap();
         let mut parts = path.split('/').skip_while(|part| *part != "namespaces").skip(1);
@@ -45,7 +45,8 @@ impl Server {
             return state.0.remove(&key);
         }
         let mut object = state.0.get(&key).cloned().unwrap_or_else(|| json!({"metadata": {"uid": key}}));
-        // Each writer here replaces entire maps, except for the merge patch of the settings.
+        // Replacing entire fields is close enough for these tests, except for the merge patch of the
+        // settings.
         for (field, value) in sent.as_object().unwrap() {
             match (field.as_str(), value) {
                 ("metadata", Value::Object(metadata)) => {
@@ -66,37 +67,42 @@ impl Server {
 
     fn context(&self) -> DatabasesContext {
         let server = self.clone();
-        let service = tower::service_fn(move |request: Request<Body>| {
-            let server = server.clone();
-            async move {
-                let (method, path) = (request.method().to_string(), request.uri().path().to_owned());
-                let body = request.into_body().collect_bytes().await.unwrap();
-                let sent = serde_json::from_slice(&body).unwrap_or_default();
-                let missing = json!({"kind": "Status", "status": "Failure", "message": "", "reason": "NotFound", "code": 404});
-                let denied = json!({"kind": "Status", "status": "Failure", "message": "", "reason": "Forbidden", "code": 403});
-                let (code, answer) = match server.answer(&method, &path, &sent) {
-                    _ if path.contains(&format!("/namespaces/{CLOSED}/")) => (403, denied),
-                    Some(answer) => (200, answer),
-                    None => (404, missing),
-                };
-                let body = Body::from(answer.to_string().into_bytes());
-                Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
+        let (calls, _) = fake_api(move |request| {
+            let path = request.uri().path();
+            match server.answer(request.method().as_str(), path, request.body()) {
+                _ if path.contains(&format!("/namespaces/{CLOSED}/")) => failure(403, "Forbidden", ""),
+                Some(answer) => (200, answer),
+                None => failure(404, "NotFound", ""),
             }
         });
-        let calls = Calls::new(Client::new(service, "shop"), Duration::from_secs(1));
         DatabasesContext::new(calls, "registry.test/matriarch:1".to_owned())
     }
 
     /// Stores an object as a user would.
     fn put(&self, key: &str, mut object: Value) {
-        let (plural, name) = key.split_once('/').unwrap();
+        let (_, name) = key.split_once('/').unwrap();
         object["metadata"]["name"] = name.into();
         if object["metadata"]["namespace"].is_null() {
             object["metadata"]["namespace"] = "shop".into();
         }
         object["metadata"]["uid"] = format!("uid of {key}").into();
-        assert!(!plural.is_empty());
         self.0.lock().unwrap().0.insert(key.to_owned(), object);
+    }
+
+    /// Sets `field` in the `section` of a stored object, such as its spec.
+    fn set(&self, key: &str, section: &str, field: &str, value: impl Into<Value>) {
+        let mut object = self.get(key).unwrap();
+        object[section][field] = value.into();
+        self.put(key, object);
+    }
+
+    fn finalizers(&self, key: &str) -> Value {
+        self.get(key).unwrap()["metadata"]["finalizers"].clone()
+    }
+
+    /// Reconciles the cluster `pg`. The context holds no state that a direct call depends on.
+    async fn reconcile(&self) -> Option<Action> {
+        reconcile_resources(&self.context(), "shop", "pg", &BTreeSet::new()).await.unwrap()
     }
 
     fn get(&self, key: &str) -> Option<Value> {
@@ -109,9 +115,8 @@ impl Server {
 
     /// An entry of a Secret.
     fn secret(&self, name: &str, key: &str) -> String {
-        use base64::Engine as _;
         let secret = self.get(&format!("secrets/{name}")).unwrap();
-        let value = base64::engine::general_purpose::STANDARD.decode(secret["data"][key].as_str().unwrap());
+        let value = STANDARD.decode(secret["data"][key].as_str().unwrap());
         String::from_utf8(value.unwrap()).unwrap()
     }
 
@@ -132,35 +137,21 @@ impl Server {
         let wanted = self.wanted();
         let marks = wanted.roles.iter().map(|role| &role.mark);
         let marks = marks.chain(wanted.databases.iter().map(|database| &database.mark));
-        let mut cluster = self.get("postgresclusters/pg").unwrap();
         let report = marks.map(|mark| {
             let mut applied = more.clone();
             (applied["uid"], applied["digest"]) = (mark.uid.clone().into(), mark.digest.clone().into());
             applied
         });
-        cluster["status"]["databases"] = report.collect();
-        self.put("postgresclusters/pg", cluster);
+        self.set("postgresclusters/pg", "status", "databases", report.collect::<Value>());
     }
 }
 
-async fn look(
-    context: &DatabasesContext,
-    cluster: &str,
-) -> Result<Option<Action>, operator::databases::Error> {
-    reconcile_resources(context, "shop", cluster, &BTreeSet::new()).await
-}
-
-fn base64(text: &str) -> String {
-    use base64::Engine as _;
-    base64::engine::general_purpose::STANDARD.encode(text)
-}
-
 /// A cluster with its application's Secret, a role and a database.
-fn shop() -> Server {
-    let server = Server::default();
+fn shop() -> InMemoryApiServer {
+    let server = InMemoryApiServer::default();
     server.put("postgresclusters/pg", serde_json::to_value(cluster(MINIMAL)).unwrap());
     server.put("configmaps/pg-settings", json!({"data": {"settings.json": "{}"}}));
-    let app = json!({"host": base64("pg-pgwrite.shop.svc"), "ca.crt": base64("authority")});
+    let app = json!({"host": STANDARD.encode("pg-pgwrite.shop.svc"), "ca.crt": STANDARD.encode("authority")});
     server.put("secrets/pg-app", json!({"data": app}));
     server.put("postgresroles/orders", json!({"spec": {"cluster": {"name": "pg"}}}));
     let database = json!({"cluster": {"name": "pg"}, "owner": "orders"});
@@ -171,8 +162,7 @@ fn shop() -> Server {
 #[tokio::test]
 async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     let server = shop();
-    let context = server.context();
-    look(&context, "pg").await.unwrap().unwrap();
+    server.reconcile().await.unwrap();
     let password = server.secret("orders-login", "password");
     let uri = format!("postgresql://orders:{password}@pg-pgwrite.shop.svc:5432/orders?sslmode=require");
     assert_eq!(server.secret("orders-login", "uri"), uri);
@@ -180,13 +170,13 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     let verifier = &wanted.roles[0].password.as_ref().unwrap().verifier;
     assert_eq!(Verifier::parse(verifier).unwrap().accepts(&password), Some(true));
     assert!(!server.secret("pg-databases", "databases.json").contains(&password));
-    let told = server.get("configmaps/pg-settings").unwrap()["data"].clone();
-    assert!(told["databases.json"].is_string() && told["settings.json"] == "{}", "{told}");
+    let data = server.get("configmaps/pg-settings").unwrap()["data"].clone();
+    assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
     // The leader reports success. A new leader that has not reported yet does not change the conditions.
     server.report(&json!({}));
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
     assert_eq!((reason.as_str(), message.contains("orders-login")), ("Applied", true), "{message}");
     assert_eq!(server.ready("postgresdatabases/orders").0, "Applied");
@@ -194,12 +184,12 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     cluster["status"] = json!({});
     server.put("postgresclusters/pg", cluster);
     let writes = server.writes();
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!(server.writes(), writes, "nothing is written at rest");
     assert_eq!(server.wanted(), wanted);
 
     server.report(&json!({"error": "no room", "otherPassword": false}));
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!(
         server.ready("postgresdatabases/orders"),
         ("RefusedByPostgreSQL".to_owned(), "no room".to_owned())
@@ -209,16 +199,15 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
 #[tokio::test]
 async fn a_password_of_the_users_own_is_passed_on_and_followed() {
     let server = shop();
-    let context = server.context();
     let role =
         json!({"spec": {"cluster": {"name": "pg"}, "passwordSecret": {"name": "mine", "key": "password"}}});
     server.put("postgresroles/orders", role);
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
     assert!(reason == "PasswordMissing" && message.contains("no Secret mine"), "{reason}: {message}");
     for password in ["first", "second"] {
-        server.put("secrets/mine", json!({"data": {"password": base64(password)}}));
-        look(&context, "pg").await.unwrap();
+        server.put("secrets/mine", json!({"data": {"password": STANDARD.encode(password)}}));
+        server.reconcile().await;
         assert_eq!(server.secret("orders-login", "password"), password);
         let asked = server.wanted().roles[0].password.clone().unwrap();
         let accepts = Verifier::parse(&asked.verifier).unwrap().accepts(password);
@@ -227,21 +216,21 @@ async fn a_password_of_the_users_own_is_passed_on_and_followed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused_with_what_to_do() {
+async fn invalid_resources_are_refused_with_advice() {
     let server = shop();
     let of = |name: &str| json!({"metadata": {"creationTimestamp": "2030-01-01T00:00:00Z"}, "spec": {"cluster": {"name": "pg"}, "name": name}});
     server.put("postgresroles/a", of("m_0a"));
     server.put("postgresroles/b", of("app"));
     server.put("postgresroles/c", of("orders"));
     server.put("postgresroles/d", of("fine"));
-    server.put("secrets/d-login", json!({"data": {"password": base64("of another owner")}}));
+    server.put("secrets/d-login", json!({"data": {"password": STANDARD.encode("of another owner")}}));
     let mut lost = of("lost");
     lost["spec"]["cluster"]["name"] = "gp".into();
     server.put("postgresroles/e", lost);
-    let context = server.context();
-    look(&context, "pg").await.unwrap();
-    assert!(look(&context, "gp").await.unwrap().is_some(), "it may be made later");
-    for (role, reason, told) in [
+    server.reconcile().await;
+    let next = reconcile_resources(&server.context(), "shop", "gp", &BTreeSet::new()).await.unwrap();
+    assert!(next.is_some(), "the cluster may be created later");
+    for (role, reason, expected) in [
         ("a", "Refused", "reserved"),
         ("b", "Refused", "pg-app"),
         ("c", "Refused", "orders requests"),
@@ -249,51 +238,47 @@ async fn what_cannot_be_is_refused_with_what_to_do() {
         ("e", "ClusterNotFound", "no PostgresCluster gp"),
     ] {
         let (is, message) = server.ready(&format!("postgresroles/{role}"));
-        assert!(is == reason && message.contains(told), "{role}: {is}: {message}");
+        assert!(is == reason && message.contains(expected), "{role}: {is}: {message}");
     }
-    assert_eq!(server.wanted().roles.len(), 1, "only what may be is passed on");
+    assert_eq!(server.wanted().roles.len(), 1, "only the valid role is forwarded");
     assert_eq!(server.secret("d-login", "password"), "of another owner");
 }
 
 #[tokio::test]
-async fn a_resource_goes_once_the_leader_has_dropped_what_it_made() {
+async fn the_finalizer_stays_until_the_leader_has_dropped_the_role() {
     let server = shop();
-    let context = server.context();
     let key = "postgresroles/orders";
-    let mut role = server.get(key).unwrap();
-    role["spec"]["deletionPolicy"] = "Delete".into();
-    server.put(key, role);
-    look(&context, "pg").await.unwrap();
+    server.set(key, "spec", "deletionPolicy", "Delete");
+    server.reconcile().await;
     let mut role = server.get(key).unwrap();
     assert_eq!(role["metadata"]["finalizers"], json!(["matriarch.dev/drop"]));
-    assert_eq!(server.get("postgresdatabases/orders").unwrap()["metadata"]["finalizers"], Value::Null);
+    assert_eq!(server.finalizers("postgresdatabases/orders"), Value::Null);
     server.report(&json!({}));
 
     role["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z".into();
     server.put(key, role.clone());
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert!(server.wanted().roles[0].mark.drop && !server.wanted().databases[0].mark.drop);
     server.report(&json!({"error": "some objects depend on it"}));
-    look(&context, "pg").await.unwrap();
-    assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!(["matriarch.dev/drop"]));
+    server.reconcile().await;
+    assert_eq!(server.finalizers(key), json!(["matriarch.dev/drop"]));
     assert_eq!(server.ready(key).1, "some objects depend on it");
     server.report(&json!({}));
-    look(&context, "pg").await.unwrap();
-    assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!([]));
+    server.reconcile().await;
+    assert_eq!(server.finalizers(key), json!([]));
     assert_eq!(server.get("secrets/orders-login"), None);
 
     // If the policy changes to `Retain`, the finalizer is removed and no drop is requested.
     role["spec"]["deletionPolicy"] = "Retain".into();
     server.put(key, role);
-    look(&context, "pg").await.unwrap();
-    assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!([]));
+    server.reconcile().await;
+    assert_eq!(server.finalizers(key), json!([]));
     assert!(server.wanted().roles.is_empty());
 }
 
 #[tokio::test]
-async fn another_namespace_needs_leave_and_gets_only_what_is_its_own() {
+async fn another_namespace_must_be_allowed_and_can_use_only_its_own_roles() {
     let server = shop();
-    let context = server.context();
     let of = |namespace: &str, mut spec: Value| {
         spec["cluster"] = json!({"name": "pg", "namespace": "shop"});
         json!({"metadata": {"namespace": namespace}, "spec": spec})
@@ -303,23 +288,21 @@ async fn another_namespace_needs_leave_and_gets_only_what_is_its_own() {
     server.put("postgresdatabases/web", of("web", json!({"owner": "web"})));
     server.put("postgresdatabases/theirs", of("web", json!({"owner": "orders"})));
     let from = ["web".to_owned()].into();
-    reconcile_resources(&context, "shop", "pg", &from).await.unwrap();
+    reconcile_resources(&server.context(), "shop", "pg", &from).await.unwrap();
     assert_eq!(server.ready("postgresroles/web").0, "NamespaceNotAllowed");
     assert_eq!(server.ready("postgresdatabases/web").0, "NamespaceNotAllowed");
     assert_eq!(server.wanted().roles.len(), 1);
 
-    let mut cluster = server.get("postgresclusters/pg").unwrap();
-    cluster["spec"]["databaseNamespaces"] = json!(["web"]);
-    server.put("postgresclusters/pg", cluster);
-    look(&context, "pg").await.unwrap();
+    server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["web"]));
+    server.reconcile().await;
     let wanted = server.wanted();
     let role = wanted.roles.iter().find(|role| role.name == "web").unwrap();
     let database = wanted.databases.iter().find(|database| database.name == "web").unwrap();
     assert!(!role.mark.adopt && !database.mark.adopt);
     assert_eq!(database.owner_uid.as_deref(), Some("uid of postgresroles/web"));
-    for (key, told) in [("postgresroles/up", "spec.memberOf"), ("postgresdatabases/theirs", "spec.owner")] {
+    for (key, field) in [("postgresroles/up", "spec.memberOf"), ("postgresdatabases/theirs", "spec.owner")] {
         let (reason, message) = server.ready(key);
-        assert!(reason == "Refused" && message.starts_with(told), "{key}: {reason}: {message}");
+        assert!(reason == "Refused" && message.starts_with(field), "{key}: {reason}: {message}");
     }
     assert_eq!((wanted.roles.len(), wanted.databases.len()), (2, 2));
 }
@@ -327,7 +310,6 @@ async fn another_namespace_needs_leave_and_gets_only_what_is_its_own() {
 #[tokio::test]
 async fn another_value_of_the_annotation_makes_another_password_once() {
     let server = shop();
-    let context = server.context();
     let mut passwords = BTreeSet::new();
     for (value, count) in [(None, 1), (Some("a"), 2), (Some("a"), 2), (Some("b"), 3)] {
         let mut role = server.get("postgresroles/orders").unwrap();
@@ -335,7 +317,7 @@ async fn another_value_of_the_annotation_makes_another_password_once() {
             role["metadata"]["annotations"] = json!({"matriarch.dev/rotate-password": value});
         }
         server.put("postgresroles/orders", role);
-        look(&context, "pg").await.unwrap();
+        server.reconcile().await;
         passwords.insert(server.secret("orders-login", "password"));
         assert_eq!(passwords.len(), count, "{value:?}");
     }
@@ -347,77 +329,69 @@ async fn another_value_of_the_annotation_makes_another_password_once() {
 #[tokio::test]
 async fn nothing_is_left_for_a_cluster_that_no_resource_names() {
     let server = shop();
-    let context = server.context();
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     for key in ["postgresroles/orders", "postgresdatabases/orders"] {
         server.0.lock().unwrap().0.remove(key);
     }
-    assert!(look(&context, "pg").await.unwrap().is_none());
+    assert!(server.reconcile().await.is_none());
     assert_eq!(server.get("secrets/pg-databases"), None);
     assert_eq!(server.get("configmaps/pg-settings").unwrap()["data"]["databases.json"], Value::Null);
     assert!(server.get("secrets/orders-login").is_some(), "the role is in PostgreSQL still");
 }
 
 #[tokio::test]
-async fn a_paused_cluster_neither_forgets_what_to_drop_nor_holds_what_is_to_stay() {
+async fn finalizers_follow_the_deletion_policy_while_the_cluster_is_paused() {
     let server = shop();
-    let context = server.context();
-    let mut cluster = server.get("postgresclusters/pg").unwrap();
-    cluster["spec"]["paused"] = true.into();
-    server.put("postgresclusters/pg", cluster);
+    server.set("postgresclusters/pg", "spec", "paused", true);
     let key = "postgresroles/orders";
-    let mut role = server.get(key).unwrap();
-    role["spec"]["deletionPolicy"] = "Delete".into();
-    server.put(key, role);
-    look(&context, "pg").await.unwrap();
+    server.set(key, "spec", "deletionPolicy", "Delete");
+    server.reconcile().await;
     let mut role = server.get(key).unwrap();
     assert_eq!(role["metadata"]["finalizers"], json!(["matriarch.dev/drop"]));
 
     role["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z".into();
     server.put(key, role.clone());
-    look(&context, "pg").await.unwrap();
-    assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!(["matriarch.dev/drop"]));
+    server.reconcile().await;
+    assert_eq!(server.finalizers(key), json!(["matriarch.dev/drop"]));
     role["spec"]["deletionPolicy"] = "Retain".into();
     server.put(key, role);
-    look(&context, "pg").await.unwrap();
-    assert_eq!(server.get(key).unwrap()["metadata"]["finalizers"], json!([]));
+    server.reconcile().await;
+    assert_eq!(server.finalizers(key), json!([]));
     assert_eq!(server.get("secrets/pg-databases"), None, "nothing is passed on");
 }
 
 #[tokio::test]
 async fn a_role_that_was_not_passed_on_for_a_while_comes_back_with_the_same_verifier() {
     let server = shop();
-    let context = server.context();
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     let before = server.wanted().roles;
     let key = "postgresroles/orders";
     let mut role = server.get(key).unwrap();
     role["spec"]["memberOf"] = json!(["postgres"]);
     server.put(key, role.clone());
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!((server.ready(key).0.as_str(), server.wanted().roles.len()), ("Refused", 0));
     role["spec"]["memberOf"] = json!([]);
     server.put(key, role);
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 
     // The cluster was deleted and made again.
     server.0.lock().unwrap().0.remove("secrets/pg-databases");
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 }
 
 #[tokio::test]
-async fn a_namespace_without_rights_is_told_and_nothing_is_taken_back() {
+async fn an_unreadable_namespace_is_reported_and_the_published_list_is_kept() {
     let server = shop();
-    let context = server.context();
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     let before = server.wanted();
     server.put("postgresroles/new", json!({"spec": {"cluster": {"name": "pg"}}}));
     let mut cluster = server.get("postgresclusters/pg").unwrap();
     cluster["spec"]["databaseNamespaces"] = json!([CLOSED]);
     server.put("postgresclusters/pg", cluster.clone());
-    assert!(look(&context, "pg").await.unwrap().is_some(), "rights may be given later");
+    assert!(server.reconcile().await.is_some(), "rights may be given later");
     for key in ["postgresroles/orders", "postgresroles/new", "postgresdatabases/orders"] {
         let (reason, message) = server.ready(key);
         assert!(reason == "NamespaceNotReadable" && message.contains(CLOSED), "{key}: {reason}: {message}");
@@ -425,6 +399,6 @@ async fn a_namespace_without_rights_is_told_and_nothing_is_taken_back() {
     assert_eq!(server.wanted(), before);
     cluster["spec"]["databaseNamespaces"] = json!([]);
     server.put("postgresclusters/pg", cluster);
-    look(&context, "pg").await.unwrap();
+    server.reconcile().await;
     assert_eq!(server.wanted().roles.len(), 2);
 }

@@ -1,70 +1,49 @@
 //! The API server checks a new pod template before any pod gets it (K22).
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use crate::common::{MINIMAL, cluster, defaults, nothing, observed_at, validated, with_spec};
-use http::{Request, Response};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Client, client::Body};
 use kubernetes::{CallError, Calls};
-use serde_json::json;
-
 use operator::{
     apply::dry_run::find_refusal,
-    build::{DesiredCluster, build, network_policy::OperatorPods, pod, stateful_set},
-    dereference::{objects::ObservedObjects, template_memory::TemplateMemory},
+    build::{DesiredCluster, build, network_policy::OperatorPods, pod},
+    dereference::objects::ObservedObjects,
     validate::validate,
 };
+use serde_json::json;
 
-type Asked = Arc<Mutex<Vec<String>>>;
+use crate::{
+    common::{accepted, defaults, observed_at, parse, rolled_out, with_spec},
+    fake_api::{RequestLog, failure, fake_api},
+};
 
-fn api_server(code: u16, message: &'static str) -> (Calls, Asked) {
+fn api_server(code: u16, message: &'static str) -> (Calls, RequestLog) {
     api_server_for(&["statefulsets", "pods"], code, message)
 }
 
 /// Simulates an API server that refuses requests for these kinds with this message, and accepts all others.
-fn api_server_for(kinds: &'static [&str], code: u16, message: &'static str) -> (Calls, Asked) {
-    let asked = Asked::default();
-    let log = asked.clone();
-    let service = tower::service_fn(move |request: Request<Body>| {
-        let log = log.clone();
-        async move {
-            log.lock().unwrap().push(request.uri().to_string());
-            let is_concerned = kinds.iter().any(|kind| request.uri().path().contains(kind));
-            let code = if is_concerned { code } else { 200 };
-            let body = if code == 200 {
-                request.into_body().collect_bytes().await.unwrap().to_vec()
-            } else {
-                let reason = if code == 409 { "AlreadyExists" } else { "Invalid" };
-                serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": message, "reason": reason, "code": code})
-                    .to_string()
-                    .into_bytes()
-            };
-            Ok::<_, Infallible>(Response::builder().status(code).body(Body::from(body)).unwrap())
+fn api_server_for(kinds: &'static [&str], code: u16, message: &'static str) -> (Calls, RequestLog) {
+    fake_api(move |request| {
+        if code != 200 && kinds.iter().any(|kind| request.uri().path().contains(kind)) {
+            failure(code, if code == 409 { "AlreadyExists" } else { "Invalid" }, message)
+        } else {
+            (200, request.body().clone())
         }
-    });
-    (Calls::new(Client::new(service, "shop"), Duration::from_secs(1)), asked)
+    })
 }
 
-/// A cluster at rest with the template of the minimal manifest, remembered as good.
+fn assert_only_dry_runs(requests: &RequestLog, count: usize) {
+    let uris: Vec<_> = requests.lock().unwrap().iter().map(|request| request.uri().to_string()).collect();
+    assert!(uris.len() == count && uris.iter().all(|uri| uri.contains("dryRun=All")), "{uris:?}");
+}
+
+/// A settled cluster whose last good template is that of the minimal manifest.
 fn at_rest() -> ObservedObjects {
-    let running = validated(&cluster(MINIMAL)).unwrap();
-    let template = pod::template(&running);
-    let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };
-    ObservedObjects {
-        stateful_set: Some(stateful_set::build(&running, 3, template)),
-        templates: Some(ConfigMap { data: Some(memory.to_data()), ..ConfigMap::default() }),
-        pods: vec![serde_json::from_value(json!({"metadata": {"name": "pg-2", "uid": "u"}})).unwrap()],
-        ..nothing()
-    }
+    let pods = vec![parse(json!({"metadata": {"name": "pg-2", "uid": "u"}}))];
+    let mut objects = ObservedObjects { pods, ..rolled_out(&accepted("")) };
+    objects.templates.as_mut().unwrap().data.as_mut().unwrap().remove("choices.json");
+    objects
 }
 
-/// What the operator wants to write for this spec.
+/// The desired state after a change to this spec.
 fn desired(spec: &str) -> DesiredCluster {
     let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(spec), &at_rest());
     let validation = validate(&observed, &defaults());
@@ -76,29 +55,27 @@ async fn refusal(calls: &Calls, desired: &DesiredCluster) -> Result<Option<Strin
 }
 
 #[tokio::test]
-async fn k22_a_refusal_is_told_and_the_good_template_stays() {
+async fn k22_a_refusal_is_reported_and_the_good_template_stays() {
     let desired = desired("  resources: {requests: {memory: 2Gi}, limits: {memory: 1Gi}}");
-    let (calls, asked) = api_server(422, "requests: must be less than or equal to memory limit");
+    let (calls, requests) = api_server(422, "requests: must be less than or equal to memory limit");
     let why = refusal(&calls, &desired).await.unwrap().unwrap();
     assert_eq!(why, "requests: must be less than or equal to memory limit");
-    let asked = asked.lock().unwrap().clone();
-    assert!(asked.len() == 1 && asked[0].contains("dryRun=All"), "nothing is written: {asked:?}");
+    assert_only_dry_runs(&requests, 1);
 
     let kept = desired.members(true);
-    let running = validated(&cluster(MINIMAL)).unwrap();
-    assert_eq!(kept.stateful_set.spec.template, pod::template(&running));
+    assert_eq!(kept.stateful_set.spec.template, pod::template(&accepted("")));
     assert!(kept.plan.delete.is_none() && kept.plan.instructions.handover_away.is_empty());
 }
 
 #[tokio::test]
-async fn k22_what_is_in_force_is_not_asked_about_and_undoing_heals() {
-    let (calls, asked) = api_server(422, "no");
+async fn k22_the_active_template_needs_no_dry_run() {
+    let (calls, requests) = api_server(422, "no");
     assert_eq!(refusal(&calls, &desired("")).await.unwrap(), None);
-    assert!(asked.lock().unwrap().is_empty());
+    assert!(requests.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn k22_no_answer_is_no_permission() {
+async fn k22_a_failed_dry_run_does_not_count_as_acceptance() {
     let desired = desired("  resources: {requests: {memory: 2Gi}}");
     let forbidden = "statefulsets.apps \"pg\" is forbidden: User \"operator\" cannot patch resource";
     for (code, message) in [(503, "later"), (401, "Unauthorized"), (403, forbidden)] {
@@ -113,7 +90,7 @@ async fn k22_no_answer_is_no_permission() {
 }
 
 #[tokio::test]
-async fn k12_a_pod_is_asked_for_too_since_admission_checks_no_stateful_set() {
+async fn k12_a_pod_gets_its_own_dry_run_because_admission_checks_pods() {
     let desired = desired("  resources: {requests: {memory: 2Gi}}");
     let quota =
         "pods \"pg-2\" is forbidden: exceeded quota: all, requested: pods=1, used: pods=3, limited: pods=2";
@@ -121,10 +98,9 @@ async fn k12_a_pod_is_asked_for_too_since_admission_checks_no_stateful_set() {
         "pods \"pg-2\" is forbidden: violates PodSecurity \"restricted:latest\": runAsNonRoot != true";
     let webhook = "Internal error occurred: failed calling webhook \"a.b\": no endpoints available";
     for (code, why) in [(403, quota), (403, security), (500, webhook)] {
-        let (calls, asked) = api_server_for(&["pods"], code, why);
+        let (calls, requests) = api_server_for(&["pods"], code, why);
         assert_eq!(refusal(&calls, &desired).await.unwrap().as_deref(), Some(why));
-        let asked = asked.lock().unwrap().clone();
-        assert!(asked.len() == 2 && asked.iter().all(|asked| asked.contains("dryRun=All")), "{asked:?}");
+        assert_only_dry_runs(&requests, 2);
     }
     let replaced =
         "pods \"pg-2\" is forbidden: exceeded quota: all, requested: pods=1, used: pods=3, limited: pods=3";
@@ -134,7 +110,7 @@ async fn k12_a_pod_is_asked_for_too_since_admission_checks_no_stateful_set() {
         assert_eq!(refusal(&calls, &desired).await.unwrap(), None, "{why}");
     }
     let (calls, _) = api_server_for(&["pods"], 503, "later");
-    assert!(refusal(&calls, &desired).await.is_err(), "no answer is no permission");
+    assert!(refusal(&calls, &desired).await.is_err(), "a failed dry run is no acceptance");
 }
 
 #[tokio::test]

@@ -1,15 +1,16 @@
-//! Which members are asked about a lost record, and which record is restored.
+//! Tests which members are asked about a lost record (the content of the cluster's Lease), and which copy is
+//! restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::{MINIMAL, cluster, nothing, record};
+use crate::common::{MINIMAL, cluster, nothing, parse, uninitialised_record};
 use api::PostgresCluster;
 use ha::{Boot, Electorate, Epoch, Incarnation, Kept, LeaderId, MemberId, MemberName, Phase, Record};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kubernetes::record::RecordRead;
 use operator::{
     dereference::objects::ObservedObjects,
-    lost_record::{Inquiry, Replies, Silence, choose_record, inquiry},
+    lost_record::{Inquiry, NoCopyReason, Replies, choose_record, inquiry},
 };
 use serde_json::json;
 
@@ -56,15 +57,10 @@ fn every_member_with_a_volume_must_answer() {
     let asked = inquiry(&ours(), &lost()).expect("an inquiry");
     assert_eq!(asked.members, names(&[0, 1, 2]));
     assert_eq!(asked.addresses[&name(2)].to_string(), "10.0.0.2");
-    assert_eq!(asked.identity, "the-first", "that of the data, not of the object");
+    assert_eq!(asked.identity, "the-first", "the UID of the data, not of the PostgresCluster");
 
     let mut observed = lost();
-    observed.claims.extend([
-        claim("pgdata-pg-7"),
-        claim("pgdata-other-0"),
-        claim("pgwal-pg-8"),
-        claim("pgdata-pg-09"),
-    ]);
+    observed.claims.extend(["pgdata-pg-7", "pgdata-other-0", "pgwal-pg-8", "pgdata-pg-09"].map(claim));
     let asked = inquiry(&ours(), &observed).expect("an inquiry");
     assert_eq!(asked.members, names(&[0, 1, 2]));
     assert_eq!(asked.former, names(&[7]), "a former member's volume counts, others' do not");
@@ -82,25 +78,24 @@ fn only_pods_of_this_very_cluster_are_asked() {
 
     let mut recreated = ours();
     recreated.metadata.uid = Some("another".to_owned());
-    assert!(inquiry(&recreated, &lost()).expect("an inquiry").addresses.is_empty(), "its set is another's");
+    assert!(
+        inquiry(&recreated, &lost()).expect("an inquiry").addresses.is_empty(),
+        "the StatefulSet has another owner"
+    );
 }
 
 #[test]
 fn members_are_only_asked_about_a_record_that_is_known_to_be_lost() {
-    let there =
-        record(&json!({"phase": "uninitialised", "clusterUid": "the-first", "epoch": 0, "timeline": 0,
-        "electorates": [], "history": [], "historyCount": 0}));
+    let there = uninitialised_record();
     assert!(matches!(there, RecordRead::Known(_)));
     let unknown = RecordRead::Unknown { why: "503".into(), denied: false };
     let tampered = RecordRead::Tampered { why: "edited".into() };
     for record in [there, unknown, tampered] {
         assert_eq!(inquiry(&ours(), &ObservedObjects { record, ..lost() }), None);
     }
-    assert_eq!(inquiry(&ours(), &nothing()), None, "it is yet to be made for the first time");
+    assert_eq!(inquiry(&ours(), &nothing()), None, "a new cluster never had a record");
     let mut leaving = ours();
-    let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-    leaving.metadata.deletion_timestamp =
-        serde_json::from_value(deleted["deletionTimestamp"].clone()).expect("a time");
+    leaving.metadata.deletion_timestamp = parse(json!("2026-01-01T00:00:00Z"));
     assert_eq!(inquiry(&leaving, &lost()), None);
     let set_alone = ObservedObjects { claims: Vec::new(), pods: Vec::new(), ..lost() };
     assert!(inquiry(&ours(), &set_alone).is_some(), "it had volumes once");
@@ -142,29 +137,29 @@ fn replies() -> Replies {
 }
 
 #[test]
-fn the_newest_of_all_is_put_back_as_it_is() {
+fn the_newest_copy_is_restored_unchanged() {
     let expected = Record { lease_uid: None, ..kept(1, 9).record.expect("one") };
     assert_eq!(choose_record(&asked(), &replies()), Ok(expected));
 }
 
 #[test]
-fn one_that_is_silent_keeps_it_lost_and_people_are_told_who_and_why() {
+fn a_silent_member_blocks_the_restoration_and_is_named() {
     let mut all = replies();
-    all.insert(name(1), Err(Silence::NoCopy));
+    all.insert(name(1), Err(NoCopyReason::NoCopy));
     let why = choose_record(&asked(), &all).expect_err("one is silent");
     assert_eq!(why, "pg-1 did not say what it keeps (pg-1 does not say that the record is gone)");
-    all.insert(name(2), Err(Silence::Unanswered(wire::AskError::Timeout)));
+    all.insert(name(2), Err(NoCopyReason::Unanswered(wire::AskError::Timeout)));
     let why = choose_record(&asked(), &all).expect_err("two are silent");
     assert_eq!(
         why,
         "pg-1, pg-2 did not say what it keeps (pg-1 does not say that the record is gone, pg-2 does not answer in time)"
     );
     let why = choose_record(&asked(), &Replies::new()).expect_err("no member answered");
-    assert!(why.starts_with("pg-0, pg-1, pg-2 did not say"), "silence is not nothing: {why}");
+    assert!(why.starts_with("pg-0, pg-1, pg-2 did not say"), "all must be named: {why}");
     all = replies();
     all.remove(&name(2));
     let without = Inquiry { members: names(&[0, 1]), ..asked() };
-    let why = choose_record(&without, &all).expect_err("the record rests on one that has no volume");
+    let why = choose_record(&without, &all).expect_err("the record names a member without a volume");
     assert_eq!(why, "pg-2 did not say what it keeps (pg-2 has no running pod)");
 }
 
@@ -177,12 +172,12 @@ fn a_former_member_may_be_silent_and_one_that_the_cluster_still_has_may_not() {
     let former = Inquiry { former: names(&[3]), ..asked() };
     assert!(choose_record(&former, &all).is_ok());
     let member = Inquiry { members: names(&[0, 1, 2, 3]), ..asked() };
-    let why = choose_record(&member, &all).expect_err("a human may have forced it to lead");
+    let why = choose_record(&member, &all).expect_err("a user may have forced pg-3 to lead");
     assert_eq!(why, "pg-3 did not say what it keeps (pg-3 has no running pod)");
 }
 
 #[test]
-fn nothing_and_another_clusters_record_are_for_people() {
+fn nothing_is_restored_without_a_copy_of_this_clusters_record() {
     let none = |n| (name(n), Ok(Kept { record: None, ..kept(n, 1) }));
     let all: Replies = (0..3).map(none).collect();
     let why = choose_record(&asked(), &all).expect_err("no member has a copy");

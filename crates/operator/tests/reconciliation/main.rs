@@ -1,5 +1,5 @@
-//! The parts of a reconciliation, without an API server: each test gives them a cluster and objects, and checks what
-//! they return.
+//! Tests the steps of a reconciliation without a real API server. Each test passes in a cluster and its
+//! objects, and checks the result.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,10 +8,13 @@ mod asynchronous;
 mod backup;
 mod build;
 mod choices;
+mod claim_deletion;
 mod common;
 mod databases;
 mod dry_run;
+mod fake_api;
 mod lost_record;
+mod obstacles;
 mod platforms;
 mod pod_template;
 mod released;

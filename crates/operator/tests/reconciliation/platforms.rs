@@ -1,4 +1,5 @@
-//! What differs between Kubernetes clusters: assigned users, the DNS domain, newer pod fields, and other authorities.
+//! Tests differences between Kubernetes installations: assigned users, the DNS domain, newer pod fields, and
+//! certificates from the user's own authority.
 
 use api::PostgresCluster;
 use jiff::{SignedDuration, Timestamp};
@@ -14,7 +15,7 @@ use operator::{
 };
 use pki::{Authority, Leaf};
 
-use crate::common::{defaults, nothing, validated, with_spec};
+use crate::common::{accepted, defaults, nothing, validated, with_spec};
 
 #[test]
 fn openshift_assigns_the_user_of_new_clusters_only() {
@@ -29,11 +30,7 @@ fn openshift_assigns_the_user_of_new_clusters_only() {
     };
     assert_eq!(user("", None), (None, None));
     assert_eq!(user("  securityContext: {runAsUser: 1000}", None), (Some(1000), None));
-    assert_eq!(
-        user("", Some(validated(&with_spec("")).unwrap().choices)),
-        (Some(26), Some(26)),
-        "it has data"
-    );
+    assert_eq!(user("", Some(accepted("").choices)), (Some(26), Some(26)), "it has data");
 }
 
 #[test]
@@ -46,11 +43,11 @@ fn the_cluster_domain_is_that_of_the_pods_search_list() {
 #[test]
 fn pod_fields_of_newer_kubernetes_versions_are_accepted() {
     let rules = "restartPolicyRules: [{action: Restart, exitCodes: {operator: In, values: [42]}}]";
-    validated(&with_spec(&format!("  podTemplate: {{spec: {{containers: [{{name: side, {rules}}}]}}}}")))
-        .unwrap();
+    accepted(&format!("  podTemplate: {{spec: {{containers: [{{name: side, {rules}}}]}}}}"));
 }
 
-/// Reconciles the server certificate. Returns the host name in it if it is the user's, and the refusal.
+/// Reconciles the server certificate. Returns its host name if the user's certificate is in use, and the
+/// refusal message.
 fn reconcile(
     cluster: &PostgresCluster,
     objects: &mut ObservedObjects,

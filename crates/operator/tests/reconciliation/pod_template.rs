@@ -1,10 +1,9 @@
-//! A pod template does not reach the node unless the chart allows it.
+//! A pod template must not give access to the node, unless the chart allows it.
 
-use crate::common::{defaults, nothing, validated, with_spec};
+use crate::common::{defaults, rolled_out, validated, with_spec};
 use operator::{
-    build::{config_map, pod, stateful_set},
     config::Defaults,
-    dereference::template_memory::TemplateMemory,
+    dereference::objects::ObservedObjects,
     validate::{choices::EarlierChoices, validate_spec},
 };
 
@@ -94,17 +93,17 @@ const CONTAINER: [(&str, &str); 14] = [
 #[test]
 fn each_field_that_reaches_the_node_is_refused_unless_the_chart_allows_it() {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
-    let pod = POD.map(|(written, told)| (written.to_owned(), told.to_owned()));
+    let pod = POD.map(|(written, expected)| (written.to_owned(), expected.to_owned()));
     let containers = ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|kind| {
-        CONTAINER.map(|(written, told)| {
-            (format!("{kind}: [{{name: side, image: x, {written}}}]"), format!("spec.{kind}[0].{told}"))
+        CONTAINER.map(|(written, expected)| {
+            (format!("{kind}: [{{name: side, image: x, {written}}}]"), format!("spec.{kind}[0].{expected}"))
         })
     });
-    for (written, told) in pod.into_iter().chain(containers) {
+    for (written, expected) in pod.into_iter().chain(containers) {
         let cluster = with_spec(&format!("  podTemplate: {{spec: {{{written}}}}}"));
         let refusal = validated(&cluster).expect_err(&written).to_string();
         assert!(refusal.starts_with("podTemplate: a pod could reach its node with spec."), "{refusal}");
-        assert!(refusal.contains(&told) && refusal.ends_with(ADVICE), "{written}: {refusal}");
+        assert!(refusal.contains(&expected) && refusal.ends_with(ADVICE), "{written}: {refusal}");
         validate_spec(&cluster, None, &allowed, &EarlierChoices::default())
             .unwrap_or_else(|error| panic!("{written}: {error}"));
     }
@@ -156,15 +155,13 @@ fn ordinary_side_cars_are_accepted() {
 }
 
 /// Whether the template `remembered` is trusted while members run with `running`.
-fn remembering(running: &str, remembered: &str) -> bool {
+fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =
         |spec| validate_spec(&with_spec(spec), None, &allowed, &EarlierChoices::default()).unwrap();
     let (running, remembered) = (accepted(running), accepted(remembered));
-    let memory = TemplateMemory { last_good: Some(pod::template(&remembered)), given_up: None };
-    let mut observed = nothing();
-    observed.stateful_set = Some(stateful_set::build(&running, 3, pod::template(&running)));
-    observed.templates = Some(config_map::templates(&running, memory.to_data()));
+    let stateful_set = rolled_out(&running).stateful_set;
+    let mut observed = ObservedObjects { stateful_set, ..rolled_out(&remembered) };
     observed.forget_untrusted_template();
     observed.template_memory().last_good.is_some()
 }
@@ -173,9 +170,9 @@ fn remembering(running: &str, remembered: &str) -> bool {
 fn a_remembered_template_reaches_the_node_no_further_than_the_members_do() {
     let network = "  podTemplate: {spec: {hostNetwork: true}}";
     let path = "  podTemplate: {spec: {volumes: [{name: v, hostPath: {path: /}}]}}";
-    assert!(remembering("", ""));
-    assert!(remembering(network, network), "running members go on");
-    assert!(remembering(network, ""));
-    assert!(!remembering("", path), "another user wrote it");
-    assert!(!remembering(network, path));
+    assert!(is_trusted("", ""));
+    assert!(is_trusted(network, network), "running members go on");
+    assert!(is_trusted(network, ""));
+    assert!(!is_trusted("", path), "another user wrote it");
+    assert!(!is_trusted(network, path));
 }

@@ -1,6 +1,5 @@
-//! Today's operator takes over the clusters of released versions: it finds their objects under the same
-//! names, reads what they hold, and changes nothing that Kubernetes, members of that version or clients rest
-//! on.
+//! The current operator takes over clusters that released versions created. It finds their objects under the
+//! same names, reads their content, and changes nothing that Kubernetes, old members or clients depend on.
 
 #[cfg(test)]
 #[path = "../../../../tests/released/samples.rs"]
@@ -35,12 +34,12 @@ use samples::{assert_says, parse, read, samples};
 use serde::Serialize;
 use serde_json::Value;
 
-/// Fields of a StatefulSet that the API server lets nobody change.
+/// The API server refuses changes to these fields of a StatefulSet.
 const IMMUTABLE: [&str; 4] =
     ["/spec/serviceName", "/spec/podManagementPolicy", "/spec/selector", "/spec/volumeClaimTemplates"];
 
-/// A cluster of a released version, as a newer operator with the same images of PostgreSQL finds it. What the
-/// status says was written by a member meanwhile.
+/// Validates a released version's cluster with a newer operator that has the same PostgreSQL images. A
+/// compromised member has forged `status.pinned`.
 fn found(folder: &Path) -> ValidatedCluster {
     let mut cluster: PostgresCluster = read(&folder.join("postgrescluster.json"));
     let defaults = Defaults { major: 18, agent_image: "newer".to_owned(), ..defaults() };
@@ -65,7 +64,7 @@ fn clusters() -> impl Iterator<Item = (PathBuf, ValidatedCluster)> {
     })
 }
 
-/// Today's object is the released one: its kind, name, labels, owners, and what else stands in these fields.
+/// Asserts that the object built today agrees with the released sample in kind, metadata and `fields`.
 fn assert_replaces(sample: &Path, today: &impl Serialize, fields: &[&str]) {
     let (released, today): (Value, _) = (read(sample), serde_json::to_value(today).unwrap());
     for field in ["/apiVersion", "/kind", "/metadata"].iter().chain(fields) {
@@ -75,7 +74,7 @@ fn assert_replaces(sample: &Path, today: &impl Serialize, fields: &[&str]) {
 }
 
 #[test]
-fn the_stateful_set_changes_in_nothing_that_kubernetes_keeps_for_ever() {
+fn the_stateful_set_keeps_its_immutable_fields_and_template_hash() {
     for (folder, cluster) in clusters() {
         let sample = folder.join("statefulset.json");
         let released: StatefulSet = read(&sample);
@@ -91,7 +90,7 @@ fn the_stateful_set_changes_in_nothing_that_kubernetes_keeps_for_ever() {
 }
 
 #[test]
-fn services_lead_on() {
+fn services_stay_the_same() {
     for (folder, cluster) in clusters() {
         let (write, read) = (services::write(&cluster), services::read(&cluster));
         assert_replaces(&folder.join("service-write.json"), &write, &["/spec"]);
@@ -101,7 +100,7 @@ fn services_lead_on() {
 }
 
 #[test]
-fn a_volume_tells_whose_data_it_holds() {
+fn a_claim_identifies_the_clusters_data() {
     for (folder, cluster) in clusters() {
         let claim: PersistentVolumeClaim = read(&folder.join("claim.json"));
         assert_eq!(claim.metadata.name, Some(names::data_claim(&names::pod(&cluster.name, 0))));
@@ -112,22 +111,25 @@ fn a_volume_tells_whose_data_it_holds() {
 
 /// Agents of the released version read what today's operator writes.
 #[test]
-fn members_are_told_what_they_were_told() {
+fn member_settings_stay_compatible() {
     for (folder, cluster) in clusters() {
         let sample = folder.join("configmap-settings.json");
         let text = |map: &ConfigMap| map.data.as_ref().unwrap()[names::SETTINGS_KEY].clone();
         let released = text(&read(&sample));
-        let told = MemberSettings::from_json(&released).unwrap();
-        let zones =
-            told.members.iter().filter_map(|(name, member)| Some((name.clone(), member.zone.clone()?)));
-        let wishes = MemberInstructions {
+        let released_settings = MemberSettings::from_json(&released).unwrap();
+        let zones = released_settings
+            .members
+            .iter()
+            .filter_map(|(name, member)| Some((name.clone(), member.zone.clone()?)));
+        let instructions = MemberInstructions {
             unelectable: [].into(),
-            members: told.members.keys().cloned().collect(),
-            handover_away: told.handover_away.clone(),
-            restart: told.restart.clone(),
+            members: released_settings.members.keys().cloned().collect(),
+            handover_away: released_settings.handover_away.clone(),
+            restart: released_settings.restart.clone(),
             zones: zones.collect(),
         };
-        let settings = config_map::member_settings(&cluster, &wishes, &told.services.families);
+        let settings =
+            config_map::member_settings(&cluster, &instructions, &released_settings.services.families);
         let map = config_map::settings(&cluster, &settings).unwrap();
         assert_replaces(&sample, &map, &[]);
         assert_says(&sample, &parse(&sample, &released), &parse(&sample, &text(&map)));
@@ -159,15 +161,11 @@ fn passwords_stay() {
         let same = same.iter().map(String::as_str).chain(["/type"]);
         assert_replaces(&sample, &today, &same.collect::<Vec<_>>());
         assert!(secrets::text(&today, "libpq-uri").is_some(), "a Secret that exists gets new keys");
-        // They lead to the same place; only timeouts may differ.
+        // The URIs must point to the same database. Only the timeouts may differ.
         for key in ["uri", "jdbc-uri"] {
             let place = |secret| {
-                secrets::text(secret, key)
-                    .unwrap()
-                    .split_inclusive("sslmode=require")
-                    .next()
-                    .unwrap()
-                    .to_owned()
+                let uri = secrets::text(secret, key).unwrap();
+                uri.split_inclusive("sslmode=require").next().unwrap().to_owned()
             };
             assert_eq!(place(&today), place(&app), "{key} of {}", sample.display());
         }
@@ -177,7 +175,7 @@ fn passwords_stay() {
     }
 }
 
-/// The certificates of a released version. The samples hold none, so that others take their places.
+/// The certificate Secrets of a released version. The samples contain no real keys, so this generates some.
 fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
     let secret = |name: &str| read::<Secret>(&folder.join(format!("secret-{name}.json")));
     let (mut authority, mut bundle) = (secret("ca"), String::new());
@@ -205,7 +203,7 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // The time at which the released operator saw that all members trust the new one.
+    // At this time, the released operator saw that all members trust the new authority.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);

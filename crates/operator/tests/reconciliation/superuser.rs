@@ -1,36 +1,29 @@
-//! From where the superuser logs in. New clusters allow it only inside the pod; older clusters keep the
-//! network and report it.
+//! Tests from where the superuser may log in. New clusters allow logins only inside the pod. Older clusters
+//! keep the network login and report that in a condition.
 
-use crate::common::{MINIMAL, cluster, defaults, nothing, observed_at, validated, with_spec};
+use crate::common::{
+    MINIMAL, accepted, cluster, defaults, observed_at, plain_settings, rolled_out, with_spec,
+};
 use api::{MemberSettings, PostgresCluster, SuperuserLogin, names};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
 use operator::{
-    build::{config_map, plan::actions::MemberInstructions, pod, stateful_set},
-    dereference::{objects::ObservedObjects, template_memory::TemplateMemory},
+    build::config_map,
+    dereference::objects::ObservedObjects,
     validate::{cluster::ValidatedCluster, validate},
 };
-use serde_json::Value;
 
-/// The objects of a cluster that an older operator created: its ConfigMaps have neither choices nor this setting, and
-/// its members run an older agent.
+/// The objects of a cluster that an older operator created: its ConfigMaps have neither choices nor this
+/// setting, and its members run an older agent.
 fn older() -> ObservedObjects {
-    let mut made = validated(&cluster(MINIMAL)).unwrap();
+    let mut made = accepted("");
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);
-    let template = pod::template(&made);
-    let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };
-    let mut templates = config_map::templates(&made, memory.to_data());
-    templates.data = Some(memory.to_data());
-    let told = config_map::member_settings(&made, &MemberInstructions::default(), &[]);
-    let mut told = serde_json::to_value(told).unwrap();
-    told["postgres"].as_object_mut().unwrap().remove("superuserLogin").expect("new members are told");
-    let mut settings = templates.clone();
-    settings.data = Some([(names::SETTINGS_KEY.to_owned(), told.to_string())].into());
-    ObservedObjects {
-        stateful_set: Some(stateful_set::build(&made, 3, template)),
-        templates: Some(templates),
-        settings: Some(settings),
-        ..nothing()
-    }
+    let mut objects = rolled_out(&made);
+    objects.templates.as_mut().unwrap().data.as_mut().unwrap().remove("choices.json");
+    let mut settings = serde_json::to_value(plain_settings(&made)).unwrap();
+    settings["postgres"].as_object_mut().unwrap().remove("superuserLogin").expect("new settings have it");
+    let data = Some([(names::SETTINGS_KEY.to_owned(), settings.to_string())].into());
+    ObservedObjects { settings: Some(ConfigMap { data, ..ConfigMap::default() }), ..objects }
 }
 
 fn found(cluster: &PostgresCluster, observed: &ObservedObjects) -> ValidatedCluster {
@@ -43,21 +36,20 @@ fn written(cluster: &ValidatedCluster, observed: &ObservedObjects) -> ObservedOb
     ObservedObjects { templates: Some(config_map::templates(cluster, memory)), ..observed.clone() }
 }
 
-fn told(cluster: &ValidatedCluster) -> SuperuserLogin {
-    let settings = config_map::member_settings(cluster, &MemberInstructions::default(), &[]);
-    let text: Value = serde_json::from_str(&settings.to_json().unwrap()).unwrap();
-    MemberSettings::from_json(&text.to_string()).unwrap().postgres.superuser_login
+fn login_in_settings(cluster: &ValidatedCluster) -> SuperuserLogin {
+    let text = plain_settings(cluster).to_json().unwrap();
+    MemberSettings::from_json(&text).unwrap().postgres.superuser_login
 }
 
 #[test]
 fn a_new_cluster_keeps_the_superuser_off_the_network_unless_asked_for() {
-    let new = validated(&cluster(MINIMAL)).unwrap();
-    assert_eq!((told(&new), new.superuser_over_network()), (SuperuserLogin::Local, None));
-    let asked = validated(&with_spec("  postgres: {superuserLogin: network}")).unwrap();
-    assert_eq!((told(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
+    let new = accepted("");
+    assert_eq!((login_in_settings(&new), new.superuser_over_network()), (SuperuserLogin::Local, None));
+    let asked = accepted("  postgres: {superuserLogin: network}");
+    assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
     // When the field is removed from the spec, the default that was stored at creation applies again.
     let there = written(&asked, &older());
-    assert_eq!(told(&found(&cluster(MINIMAL), &there)), SuperuserLogin::Local);
+    assert_eq!(login_in_settings(&found(&cluster(MINIMAL), &there)), SuperuserLogin::Local);
 }
 
 #[test]
@@ -65,18 +57,21 @@ fn an_older_cluster_keeps_its_login_and_says_what_to_write() {
     let mut there = older();
     for _ in 0..2 {
         let kept = found(&cluster(MINIMAL), &there);
-        assert_eq!(told(&kept), SuperuserLogin::Network);
+        assert_eq!(login_in_settings(&kept), SuperuserLogin::Network);
         let (reason, message) = kept.superuser_over_network().unwrap();
         assert!(reason == "KeptFromBefore" && message.contains("write local there"), "{reason}: {message}");
         there = written(&kept, &there);
     }
     let asked = found(&with_spec("  postgres: {superuserLogin: network}"), &there);
-    assert_eq!((told(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
+    assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
 
     let mut ended = with_spec("  postgres: {superuserLogin: local}");
     let (reason, message) = found(&ended, &there).superuser_over_network().unwrap();
     assert!(reason == "AgentTooOld" && message.contains("matriarch.dev/restarted-at"), "{reason}: {message}");
     ended.metadata.annotations = Some([(names::labels::RESTARTED_AT.to_owned(), "now".to_owned())].into());
     let renewed = found(&ended, &there);
-    assert_eq!((told(&renewed), renewed.superuser_over_network()), (SuperuserLogin::Local, None));
+    assert_eq!(
+        (login_in_settings(&renewed), renewed.superuser_over_network()),
+        (SuperuserLogin::Local, None)
+    );
 }

@@ -110,7 +110,7 @@ fn each_refusal_says_what_to_write() {
 }
 
 #[test]
-fn everything_that_is_wrong_is_told_at_once() {
+fn everything_that_is_wrong_is_reported_at_once() {
     let spec = "
   postgres:
     parameters: {wal_level: logical, wal_sender_timeout: 10m, max_wal_senders: 10}
@@ -150,7 +150,7 @@ fn what_users_write_is_accepted() {
 }
 
 #[test]
-fn half_an_order_to_lose_data_is_none() {
+fn an_incomplete_forced_promotion_is_refused() {
     let annotated = |text: &str| {
         let mut cluster = cluster(MINIMAL);
         let annotation = (api::names::labels::PROMOTE.to_owned(), text.to_owned());
@@ -172,7 +172,7 @@ fn half_an_order_to_lose_data_is_none() {
 }
 
 #[test]
-fn names_that_cannot_be_roots_of_names_are_refused() {
+fn invalid_cluster_names_are_refused() {
     for name in ["Pg", "1pg", "pg.a", "pg-", &"p".repeat(41)] {
         let mut cluster = cluster(MINIMAL);
         cluster.metadata.name = Some(name.to_owned());

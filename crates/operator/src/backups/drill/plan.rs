@@ -1,7 +1,7 @@
 //! Decides when a drill begins, what its state is and when it has ended. Makes no API calls.
 //!
-//! A drill has no time limit, because its member aborts and reports a step that stalls. A drill fails when it stays
-//! blocked for too long.
+//! A drill has no overall time limit, because the restoring member itself aborts and reports a step that
+//! stalls. A drill fails when it stays blocked for too long.
 
 use std::time::Duration;
 
@@ -14,112 +14,114 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use kube::ResourceExt as _;
 
-/// How long the member may keep failing. It retries meanwhile, because the store may be unavailable only briefly.
-const FAILS: Duration = Duration::from_secs(120);
+/// How long the restoring member may keep failing. It retries meanwhile, because the object store may be
+/// unavailable only briefly.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the member may take to start, since a node or a volume may have to be provisioned first.
-const HINDERED: Duration = Duration::from_secs(900);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The next step for the drills of a cluster.
 #[derive(Debug, PartialEq)]
-pub(super) enum Next {
-    /// There is nothing to do for this long.
+pub(super) enum DrillStep {
+    /// There is nothing to do for this long, or until the next watch event if `None`.
     Wait(Option<Duration>),
     /// A drill is due. This status must be written first.
     Begin(RestoreDrillStatus),
-    /// A drill runs.
-    GoOn(RunningDrill),
-    /// The temporary cluster is to be deleted.
+    Continue(RunningDrill),
     CleanUp,
     /// The spec no longer asks for drills, so their status is removed.
     Forget,
 }
 
-/// The state of a running drill.
 #[derive(Debug, PartialEq)]
-pub(super) enum State {
-    /// The drill is in progress.
-    Works,
+pub(super) enum DrillState {
+    Running,
     /// The temporary cluster is ready for clients.
-    Passed { restored_until: Option<Time> },
-    /// The drill is blocked, and fails if that lasts for `patience`.
-    Hindered { why: String, patience: Duration },
+    Passed {
+        restored_until: Option<Time>,
+    },
+    /// The drill is blocked, and fails if it stays blocked for `timeout`.
+    Blocked {
+        why: String,
+        timeout: Duration,
+    },
 }
 
-impl State {
-    pub(super) fn hindered(why: String) -> Self {
-        Self::Hindered { why, patience: HINDERED }
+impl DrillState {
+    pub(super) fn blocked(why: String) -> Self {
+        Self::Blocked { why, timeout: STARTUP_TIMEOUT }
     }
 }
 
-/// Decides the next step. `is_there`: the temporary cluster exists.
-pub(super) fn next(cluster: &PostgresCluster, is_there: bool, now: Timestamp) -> Next {
+/// Decides the next step. `has_temporary` says whether the temporary cluster exists.
+pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestamp) -> DrillStep {
     let drill = cluster.spec.backup.as_ref().and_then(|backup| backup.restore_drill.as_ref());
     let status = cluster.status.as_ref().and_then(|status| status.restore_drill.clone()).unwrap_or_default();
-    let Some(drill) = drill else { return if is_there { Next::CleanUp } else { Next::Forget } };
+    let Some(drill) = drill else {
+        return if has_temporary { DrillStep::CleanUp } else { DrillStep::Forget };
+    };
     if let Some(running) = status.running {
-        return Next::GoOn(running);
+        return DrillStep::Continue(running);
     }
-    if is_there {
-        return Next::CleanUp;
+    if has_temporary {
+        return DrillStep::CleanUp;
     }
     // The validation of the spec already reports an invalid expression.
-    let Ok(cron) = drill.cron.parse::<Cron>() else { return Next::Wait(None) };
-    // A cluster without backups has nothing to restore. Its status wakes the operator.
+    let Ok(cron) = drill.cron.parse::<Cron>() else { return DrillStep::Wait(None) };
+    // There is nothing to restore yet. The first backup changes the status, which triggers a reconciliation.
     let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
     let repository =
         backup.and_then(|status| status.repository(&cluster.spec.backup.as_ref()?.drilled()?.name));
     if repository.is_none_or(|repository| repository.last_backup.is_none()) {
-        return Next::Wait(None);
+        return DrillStep::Wait(None);
     }
-    // One drill makes up for all missed ones.
+    // If several scheduled times were missed, only one drill runs.
     let before = status.last.as_ref().map(|last| last.started_at.0);
     let since = before.or_else(|| Some(cluster.creation_timestamp()?.0)).unwrap_or_default();
     if cron.last(now).is_some_and(|last| last > since) {
         let running = Some(RunningDrill { started_at: whole_seconds(now), obstacle: None });
-        return Next::Begin(RestoreDrillStatus { running, last: status.last });
+        return DrillStep::Begin(RestoreDrillStatus { running, last: status.last });
     }
     let next = cron.next(now).and_then(|next| Duration::try_from(next.duration_since(now)).ok());
-    Next::Wait(next)
+    DrillStep::Wait(next)
 }
 
-/// Derives the state of a drill from its temporary cluster.
-pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> State {
+pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillState {
     if temporary.metadata.deletion_timestamp.is_some() {
-        return State::hindered("somebody has deleted the temporary cluster".to_owned());
+        return DrillState::blocked("the temporary cluster was deleted during the drill".to_owned());
     }
     let status = temporary.status.clone().unwrap_or_default();
     let condition = |type_: &str| status.conditions.iter().find(|condition| condition.type_ == type_);
     if let Some(refused) = condition(types::SPEC_VALID).filter(|it| it.status == "False") {
-        return State::Hindered { why: refused.message.clone(), patience: FAILS };
+        return DrillState::Blocked { why: refused.message.clone(), timeout: FAILURE_TIMEOUT };
     }
     match condition(types::READY) {
         Some(ready) if ready.status == "True" => {
             let restored_until = status.restored.and_then(|restored| restored.last_commit);
-            return State::Passed { restored_until };
+            return DrillState::Passed { restored_until };
         }
         Some(ready) if ready.status == "False" && ready.reason == reasons::CANNOT_INITIALISE => {
-            return State::Hindered { why: ready.message.clone(), patience: FAILS };
+            return DrillState::Blocked { why: ready.message.clone(), timeout: FAILURE_TIMEOUT };
         }
         _ => {}
     }
     let pod_status = pod.and_then(|pod| pod.status.as_ref());
     let is_leaving = pod.is_some_and(|pod| pod.metadata.deletion_timestamp.is_some());
     if pod_status.and_then(|status| status.phase.as_deref()) == Some("Running") && !is_leaving {
-        return State::Works;
+        return DrillState::Running;
     }
     let conditions = pod_status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
     let unscheduled = conditions
         .filter(|it| it.type_ == "PodScheduled" && it.status == "False")
         .find_map(|it| it.message.as_ref());
     let why = unscheduled.map(|why| format!(": {why}")).unwrap_or_default();
-    State::hindered(format!("the pod of the temporary cluster does not run{why}"))
+    DrillState::blocked(format!("the pod of the temporary cluster does not run{why}"))
 }
 
 /// Returns the new status of a running drill that is in `state`.
 pub(super) fn advance(
     before: RestoreDrillStatus,
     running: &RunningDrill,
-    state: State,
+    state: DrillState,
     now: Timestamp,
 ) -> RestoreDrillStatus {
     let end = |restored_until, error: Option<String>| {
@@ -134,12 +136,12 @@ pub(super) fn advance(
         RestoreDrillStatus { running: None, last: Some(last) }
     };
     let obstacle = match state {
-        State::Passed { restored_until } => return end(restored_until, None),
-        State::Works => None,
-        State::Hindered { why, patience } => {
+        DrillState::Passed { restored_until } => return end(restored_until, None),
+        DrillState::Running => None,
+        DrillState::Blocked { why, timeout } => {
             let message: String = why.chars().take(RestoreDrillStatus::MESSAGE).collect();
             let since = running.obstacle.as_ref().map_or_else(|| whole_seconds(now), |it| it.since.clone());
-            if Duration::try_from(now.duration_since(since.0)).is_ok_and(|lasts| lasts >= patience) {
+            if Duration::try_from(now.duration_since(since.0)).is_ok_and(|lasts| lasts >= timeout) {
                 return end(None, Some(message));
             }
             Some(Obstacle { since, message })
@@ -164,7 +166,7 @@ mod tests {
         format!("2026-12-{time}:00Z").parse().unwrap()
     }
 
-    /// Made on a Tuesday, with a drill every Sunday at 04:00.
+    /// A cluster that was created on a Tuesday, with a drill every Sunday at 04:00.
     fn cluster(drills: &Value) -> PostgresCluster {
         let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
         let last =
@@ -186,36 +188,41 @@ mod tests {
 
     #[test]
     fn a_drill_begins_at_its_time_and_once_for_all_that_were_missed() {
-        let begins = |drills: &Value, now| matches!(next(&cluster(drills), false, at(now)), Next::Begin(_));
-        assert!(!begins(&Value::Null, "24T12:00"), "the Sunday before was before the cluster");
+        let begins =
+            |drills: &Value, now| matches!(next(&cluster(drills), false, at(now)), DrillStep::Begin(_));
+        assert!(!begins(&Value::Null, "24T12:00"), "the cluster did not exist last Sunday");
         assert!(!begins(&Value::Null, "27T03:59") && begins(&Value::Null, "27T04:01"));
         assert!(begins(&Value::Null, "30T12:00"), "the operator was away");
         let begun = last("2026-12-27T04:01:00Z");
         assert!(!begins(&begun, "27T04:02") && !begins(&begun, "30T12:00"), "it began in time");
         assert!(begins(&last("2026-12-06T04:01:00Z"), "28T12:00"));
         let wait = next(&cluster(&begun), false, at("31T04:00"));
-        assert_eq!(wait, Next::Wait(Some(Duration::from_secs(3 * 24 * 3600))));
+        assert_eq!(wait, DrillStep::Wait(Some(Duration::from_secs(3 * 24 * 3600))));
         let mut without = cluster(&Value::Null);
         without.status.as_mut().unwrap().backup.as_mut().unwrap().repositories[0].last_backup = None;
-        assert_eq!(next(&without, false, at("27T04:01")), Next::Wait(None), "there is nothing to restore");
+        assert_eq!(
+            next(&without, false, at("27T04:01")),
+            DrillStep::Wait(None),
+            "there is nothing to restore"
+        );
     }
 
     #[test]
-    fn another_operator_goes_on_or_cleans_up() {
+    fn a_restarted_operator_continues_or_cleans_up() {
         let running = json!({"running": {"startedAt": "2026-12-27T04:00:00Z"}});
-        for is_there in [false, true] {
-            let next = next(&cluster(&running), is_there, at("27T04:05"));
-            assert!(matches!(next, Next::GoOn(_)), "{next:?}");
+        for has_temporary in [false, true] {
+            let next = next(&cluster(&running), has_temporary, at("27T04:05"));
+            assert!(matches!(next, DrillStep::Continue(_)), "{next:?}");
         }
         let ended = last("2026-12-27T04:00:00Z");
-        assert_eq!(next(&cluster(&ended), true, at("27T04:05")), Next::CleanUp);
+        assert_eq!(next(&cluster(&ended), true, at("27T04:05")), DrillStep::CleanUp);
         let mut unwanted = cluster(&running);
         unwanted.spec.backup = None;
-        assert_eq!(next(&unwanted, true, at("27T04:05")), Next::CleanUp);
-        assert_eq!(next(&unwanted, false, at("27T04:05")), Next::Forget);
+        assert_eq!(next(&unwanted, true, at("27T04:05")), DrillStep::CleanUp);
+        assert_eq!(next(&unwanted, false, at("27T04:05")), DrillStep::Forget);
     }
 
-    /// The temporary cluster with this condition `Ready`.
+    /// A temporary cluster whose condition `Ready` has this status and reason.
     fn temporary(status: &str, reason: &str) -> PostgresCluster {
         let mut temporary = cluster(&Value::Null);
         temporary.status = serde_json::from_value(json!({
@@ -232,42 +239,50 @@ mod tests {
     }
 
     #[test]
-    fn the_temporary_cluster_shows_how_a_drill_is() {
+    fn the_drill_state_follows_the_temporary_cluster() {
         let until = "2026-12-27T03:59:00Z".parse().ok().map(Time);
         let ready = temporary("True", "Writable");
-        assert_eq!(state_of(&ready, None), State::Passed { restored_until: until });
+        assert_eq!(state_of(&ready, None), DrillState::Passed { restored_until: until });
         let fails = temporary("False", reasons::CANNOT_INITIALISE);
         let running = pod(&json!({"phase": "Running"}));
         assert_eq!(
             state_of(&fails, Some(&running)),
-            State::Hindered { why: "no bucket".to_owned(), patience: FAILS }
+            DrillState::Blocked { why: "no bucket".to_owned(), timeout: FAILURE_TIMEOUT }
         );
         let works = temporary("False", reasons::INITIALISING);
-        assert_eq!(state_of(&works, Some(&running)), State::Works);
+        assert_eq!(state_of(&works, Some(&running)), DrillState::Running);
         let waits = pod(&json!({"phase": "Pending", "conditions": [
             {"type": "PodScheduled", "status": "False", "message": "0/3 nodes are available"},
         ]}));
-        let State::Hindered { why, .. } = state_of(&works, Some(&waits)) else { panic!("it does not run") };
+        let DrillState::Blocked { why, .. } = state_of(&works, Some(&waits)) else {
+            panic!("it does not run")
+        };
         assert!(why.ends_with("does not run: 0/3 nodes are available"), "{why}");
     }
 
     #[test]
-    fn only_what_keeps_a_drill_from_going_on_ends_it() {
+    fn a_drill_fails_only_after_staying_blocked() {
         let start = at("27T04:00");
         let mut status = RestoreDrillStatus {
             running: Some(RunningDrill { started_at: Time(start), obstacle: None }),
             last: None,
         };
-        let mut look = |now, state| {
+        let mut advance_at = |now, state| {
             status = advance(status.clone(), &status.running.clone().unwrap(), state, at(now));
             status.clone()
         };
-        let fails = || State::Hindered { why: "no bucket".to_owned(), patience: FAILS };
-        assert!(look("27T05:00", fails()).running.unwrap().obstacle.is_some());
-        assert!(look("27T05:01", State::Works).running.unwrap().obstacle.is_none(), "the store is back");
-        assert!(look("29T05:00", State::Works).running.is_some(), "a large database takes its time");
-        assert!(look("29T05:01", fails()).running.is_some());
-        let last = look("29T05:03", fails()).last.unwrap();
+        let fails = || DrillState::Blocked { why: "no bucket".to_owned(), timeout: FAILURE_TIMEOUT };
+        assert!(advance_at("27T05:00", fails()).running.unwrap().obstacle.is_some());
+        assert!(
+            advance_at("27T05:01", DrillState::Running).running.unwrap().obstacle.is_none(),
+            "the store is back"
+        );
+        assert!(
+            advance_at("29T05:00", DrillState::Running).running.is_some(),
+            "a large database takes its time"
+        );
+        assert!(advance_at("29T05:01", fails()).running.is_some());
+        let last = advance_at("29T05:03", fails()).last.unwrap();
         assert_eq!((last.passed, last.error.as_deref()), (false, Some("no bucket")));
         assert_eq!(last.duration.as_std(), Duration::from_secs((49 * 60 + 3) * 60));
     }

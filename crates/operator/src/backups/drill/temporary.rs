@@ -1,5 +1,5 @@
-//! The temporary cluster of a drill: one member with what a restore needs of the original, and nothing that could reach out to
-//! the original, its clients or other databases.
+//! Builds the temporary cluster of a restore drill. It has one member and copies only what a restore needs
+//! from the original. It must not be able to affect the original, its clients or other databases.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use k8s_openapi::{
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use crate::{dereference::choices::Choices, validate::cluster::owner_reference};
+use crate::{dereference::choices::Choices, ownership::owner_reference};
 
 /// Whether the operator made this object for the drills of `cluster`.
 pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster) -> bool {
@@ -23,7 +23,7 @@ pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster)
     temporary.owner_references().iter().any(|owner| owner.controller == Some(true) && is_owner(&owner.uid))
 }
 
-/// None before the cluster has reported where its backups are.
+/// Returns `None` until the cluster has reported where its backups are.
 pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<PostgresCluster> {
     let (name, spec) = (cluster.name_any(), &cluster.spec);
     let backup = spec.backup.as_ref()?;
@@ -69,19 +69,22 @@ fn postgres(original: &Postgres) -> Postgres {
     const WORKERS: &str = "max_worker_processes";
     let mut parameters = original.parameters.clone();
     parameters.retain(|name, _| !name.eq_ignore_ascii_case(WORKERS));
-    // Subscriptions would take changes from the original's, and extensions would run their jobs a second time.
+    // Disable background workers. Restored subscriptions would consume changes that are meant for the
+    // original, and extensions would run their jobs a second time.
     parameters.insert(WORKERS.to_owned(), "0".into());
     Postgres {
         parameters,
         shared_preload_libraries: original.shared_preload_libraries.clone(),
-        // Roles have the passwords of the original, whose lines may keep them out. The checks use the Unix socket.
+        // Reject all network logins: the restored roles have the original's passwords, but not its
+        // `pg_hba.conf` restrictions. The checks use the Unix socket.
         hba: vec!["host all all all reject".to_owned()],
         hba_secret: None,
         superuser_login: Some(SuperuserLogin::Local),
     }
 }
 
-/// Runs on the same kind of nodes, if possible on one without a member of the original, and drives no other pod away.
+/// The drill runs on the same kind of nodes as the original, preferably on a node without one of its members.
+/// It has no priority class, so it preempts no other pod.
 fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     let members = LabelSelector {
         match_labels: Some([(labels::CLUSTER.to_owned(), original.to_owned())].into()),
@@ -97,7 +100,7 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     };
     Scheduling {
         affinity: Some(Affinity {
-            // Rules of the user about other pods select members of the original, so only those about nodes are copied.
+            // Copy only the node affinity, because the user's pod affinities refer to the original's members.
             node_affinity: wanted.affinity.and_then(|affinity| affinity.node_affinity),
             pod_anti_affinity: Some(PodAntiAffinity {
                 preferred_during_scheduling_ignored_during_execution: Some(vec![apart]),
@@ -112,7 +115,8 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     }
 }
 
-/// The user's pod template without what other pods and programs know the members by: labels, annotations and sidecars.
+/// The user's pod template without labels, annotations and sidecars, through which other programs could
+/// mistake the pod for a member of the original. Affinity, spreading and priority are dropped, too.
 fn pod_template(template: &Value) -> Option<Value> {
     const DROPPED: [&str; 4] = ["affinity", "topologySpreadConstraints", "priorityClassName", "priority"];
     let mut spec: BTreeMap<String, Value> = serde_json::from_value(template.get("spec")?.clone()).ok()?;
@@ -167,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn it_restores_and_checks_and_writes_nothing_into_the_repository() {
+    fn the_temporary_cluster_restores_and_checks_without_writing_backups() {
         let original = original();
         let temporary = build(&original, &choices()).unwrap();
         assert!(belongs_to(&temporary, &original) && !belongs_to(&original, &original));
@@ -183,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn it_cannot_reach_out_to_the_original_and_its_clients() {
+    fn the_temporary_cluster_is_isolated_from_the_original_and_its_clients() {
         let spec = build(&original(), &choices()).unwrap().spec;
         let parameters = serde_json::to_value(&spec.postgres.parameters).unwrap();
         assert_eq!(parameters, json!({"max_worker_processes": "0", "shared_buffers": "1GB"}));
         assert_eq!(spec.postgres.hba, ["host all all all reject"]);
         assert_eq!(spec.services, api::Services::default());
         let scheduling = spec.scheduling.unwrap();
-        assert_eq!(scheduling.priority_class_name, None, "it drives no other pod away");
+        assert_eq!(scheduling.priority_class_name, None, "it preempts no other pod");
         assert_eq!(scheduling.node_selector["disk"], "ssd");
         let pod = json!({"spec": {"imagePullSecrets": [{"name": "registry"}],
             "containers": [{"name": "postgres", "tty": true}]}});

@@ -1,4 +1,4 @@
-//! Why certificates cannot be made.
+//! The errors of building certificates.
 
 use pki::{AuthorityError, BundleError};
 
@@ -6,7 +6,8 @@ use pki::{AuthorityError, BundleError};
 pub enum CertificateError {
     #[error("cannot use the cluster's certificate authority")]
     Authority(#[source] AuthorityError),
-    /// The stored authority is damaged. Users must decide, because another authority would lock every member out.
+    /// The stored authority is damaged. The operator does not replace it on its own, because members would
+    /// not trust the new one.
     #[error(
         "the Secret {secret} does not hold a certificate authority; restore it, or delete it to get a new one"
     )]

@@ -5,7 +5,7 @@
 //! certificates have the published bundle of trusted authorities. A member acknowledges a bundle by reporting
 //! the digest of all published certificates in `status.members[].certificates`. The operator never signs with
 //! an authority that a member does not trust, and never removes one whose certificate a member still uses.
-//! Proved by `tests/reconciliation/rotation.rs`.
+//! The tests are in `tests/reconciliation/rotation.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,21 +21,22 @@ use crate::{
     build::secrets::text, dereference::objects::CertificateSecrets, validate::cluster::ValidatedCluster,
 };
 
-/// Time for clients to read a new bundle, since they cannot acknowledge it. A mounted Secret is updated after
-/// 60 to 90 s.
+/// How long clients get to read a new bundle. Unlike members, they cannot acknowledge it. Kubernetes updates
+/// a mounted Secret after 60 to 90 s.
 pub const TIME_FOR_CLIENTS: SignedDuration = SignedDuration::from_secs(120);
 
-/// The annotation of the authority's Secret with the time (RFC 3339) from which on every member trusted the
-/// newest authority. The time for clients begins then. The annotation is removed when the old authority is no
-/// longer trusted.
+/// This annotation on the authority's Secret holds the time (RFC 3339) since which every member has trusted
+/// the newest authority. [`TIME_FOR_CLIENTS`] counts from then. The annotation is removed when the old
+/// authority is no longer trusted.
 pub(super) const PUBLISHED_AT: &str = "matriarch.dev/published-at";
 
-/// The annotation of the authority's Secret with the user's request for which its newest authority was made.
+/// This annotation on the authority's Secret holds the value of the user's last fulfilled rotation request,
+/// so that each request causes only one rotation.
 pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
 
-/// Keys of the authority's Secret.
+/// The keys of the current authority's certificate and private key in the Secret.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
-/// Keys of the successor in the same Secret.
+/// The same keys for the successor.
 pub(super) const NEXT: (&str, &str) = ("next.crt", "next.key");
 
 /// For each member, the digest of the certificates that it uses.
@@ -43,19 +44,18 @@ pub type Acknowledgements = BTreeMap<String, Option<String>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RotationProgress {
-    /// What the rotation does or waits for, for the condition; `None` when there is no rotation.
+    /// The message for the condition, or `None` if no rotation is in progress.
     pub state: Option<String>,
-    /// What was completed just now, for an Event.
+    /// The message for an Event, if a phase has just been completed.
     pub completed: Option<String>,
 }
 
-/// The authorities as they should be.
+/// The desired state of the authorities.
 pub(super) struct Authorities {
-    /// The authority that signs.
     pub(super) current: Authority,
-    /// Its successor.
+    /// The authority that will sign after the rotation.
     pub(super) next: Option<Authority>,
-    /// The user's request for which the newest authority was made.
+    /// The value for [`ROTATED_FOR`].
     pub(super) rotated_for: Option<String>,
     /// When every member was first seen to trust the successor.
     pub(super) published_at: Option<Timestamp>,
@@ -63,7 +63,7 @@ pub(super) struct Authorities {
     pub(super) bundle: Bundle,
     /// Whether every member trusts the current authority, and clients had time to read it.
     pub(super) trusted: bool,
-    /// Silent members for which the rotation does not wait.
+    /// Members that have not acknowledged the bundle and that the user has told the rotation to skip.
     left_behind: BTreeSet<String>,
     pub(super) progress: RotationProgress,
 }
@@ -76,8 +76,8 @@ fn listed(names: &BTreeSet<String>) -> String {
     names.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
-/// Decides the next step of a rotation and takes it. `issuers` finds out which of some authorities signed the
-/// certificates of `existing`.
+/// Advances the rotation by one step. Given a set of authorities, `issuers` returns those that signed the
+/// certificates in `existing`.
 pub(super) fn rotate(
     cluster: &ValidatedCluster,
     existing: &CertificateSecrets,
@@ -101,7 +101,8 @@ pub(super) fn rotate(
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     let silent = silent_members(existing, members);
-    // A silent member that the user named reads its Secrets when it returns, so the rotation need not wait for it.
+    // The rotation does not wait for silent members that the user has listed. They read their Secrets when
+    // they return.
     let left_behind = &silent & &cluster.rotate_ca_without;
     let silent = &silent - &left_behind;
     let mut in_use = issuers(&trusts);
@@ -173,7 +174,8 @@ pub(super) fn rotate(
             ));
         }
         RotationStep::SignWithSuccessor(_) => sign_with_next(cluster, &mut authorities, now),
-        // This also replaces a lost authority: its certificates stay in use until clients know the new one.
+        // This case also occurs when the authority's Secret was lost. The old certificates stay in use until
+        // clients have had time to read the new authority.
         RotationStep::AwaitCertificates(_) if silent.is_empty() => {
             let waiting = wait_for_clients(cluster, &mut authorities, now);
             authorities.trusted = waiting.is_none();
@@ -210,16 +212,15 @@ fn sign_with_next(cluster: &ValidatedCluster, authorities: &mut Authorities, now
 
 /// The members that trust the new authority, for a message.
 fn trusting_members(authorities: &Authorities) -> String {
-    let left_behind: Vec<&str> = authorities.left_behind.iter().map(String::as_str).collect();
-    if left_behind.is_empty() {
+    if authorities.left_behind.is_empty() {
         "every member".to_owned()
     } else {
-        format!("every member but {}", left_behind.join(", "))
+        format!("every member but {}", listed(&authorities.left_behind))
     }
 }
 
-/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The first call
-/// starts the period.
+/// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The
+/// first call starts the period.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,
@@ -236,15 +237,16 @@ fn wait_for_clients(
     })
 }
 
-/// The members that did not report the digest of the published certificates. All are silent before anything
-/// is published.
+/// Returns the members that have not reported the digest of the published certificates. Before anything is
+/// published, that is all members.
 fn silent_members(existing: &CertificateSecrets, members: &Acknowledgements) -> BTreeSet<String> {
     let expected = expected_acknowledgement(existing);
     let is_current = |digest: &Option<String>| digest.is_some() && *digest == expected;
     members.iter().filter(|(_, digest)| !is_current(digest)).map(|(name, _)| name.clone()).collect()
 }
 
-/// The digest that a member reports when it uses all published certificates; `None` while a Secret is missing.
+/// The digest that a member reports when it uses all published certificates; `None` while a Secret is
+/// missing.
 pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String> {
     let mut pairs = BTreeMap::new();
     for (kind, secret) in existing.leaves() {
@@ -256,8 +258,8 @@ pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String>
     acknowledgement_digest(&pairs)
 }
 
-/// The authorities that *every* certificate's Secret contains. A new authority counts only when it has been written to
-/// all of them.
+/// The authorities that *every* certificate's Secret contains. A new authority counts only when it has been
+/// written to all of them.
 fn published_bundle(existing: &CertificateSecrets) -> Option<Bundle> {
     let bundles = existing.leaves().into_iter().filter_map(|(_, secret)| {
         let bundle = text(secret?, "ca.crt")?;

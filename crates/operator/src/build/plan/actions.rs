@@ -1,11 +1,11 @@
-//! What a plan consists of.
+//! The parts of a plan: instructions for members, progress, and the deletion of a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What members are asked to do, besides following the spec. It becomes part of their settings.
+/// Instructions that members get in their settings, in addition to the spec.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberInstructions {
-    /// Members that exist or should, by pod name.
+    /// The pod names of all members that exist or should exist.
     pub members: BTreeSet<String>,
     /// Members that must give up the leadership and leave the electorate, because they are about to stop.
     pub handover_away: BTreeSet<String>,
@@ -17,23 +17,21 @@ pub struct MemberInstructions {
     pub zones: BTreeMap<String, String>,
 }
 
-/// What is going on, for the condition `Progressing`.
+/// The current activity, for the condition `Progressing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Progress {
-    /// The cluster is as the spec says.
+    /// The cluster matches its spec.
     #[default]
     Settled,
-    /// Members are being added or removed.
     Scaling(String),
     /// Pods are being replaced.
     Rolling(String),
-    /// A member is cloned anew on another node.
+    /// A member is cloned again on another node.
     Replacing(String),
-    /// PostgreSQL is being restarted.
     Restarting(String),
 }
 
-/// The deletion of a pod. It fails if another pod has this name by then.
+/// The deletion of a pod. The UID is a precondition, so a newer pod of the same name is not deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodDeletion {
     pub pod: String,

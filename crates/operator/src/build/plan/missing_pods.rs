@@ -1,22 +1,20 @@
 //! Makes the StatefulSet controller retry when a pod is missing.
 //!
-//! After each failure that controller waits twice as long, up to 1000 s. It fails often, for example because
-//! of a quota, an unreachable webhook, or pods of a deleted StatefulSet that still stop, and nothing wakes it
-//! when the cause is gone. So a member could be missing for a quarter of an hour. Any change of the
-//! StatefulSet wakes it; an annotation is one that changes nothing else
+//! That controller doubles its backoff after each failure, up to 1000 s. Failures are common: a quota is
+//! exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The controller
+//! does not notice when the cause goes away, so a member could be missing for a quarter of an hour. Any
+//! change of the StatefulSet triggers a retry, so the operator changes an annotation that has no other effect
 //! (`docs/decisions/0025-asking-for-pods-again.md`).
 
-use api::names;
 use jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 
 use crate::dereference::facts::ClusterFacts;
 
-/// The value of that annotation: another one each minute, and `None` when no pod is missing.
+/// Returns a value that changes every minute while a pod is missing, and `None` otherwise.
 ///
 /// A pod that is being deleted does not count as missing, because it still occupies its name.
 pub fn retry_annotation(facts: &ClusterFacts, now: Timestamp) -> Option<String> {
-    let mut wanted = (0..facts.replicas?).map(|ordinal| names::pod(&facts.cluster, ordinal));
-    let missing = wanted.find(|pod| !facts.members.contains_key(pod))?;
+    let missing = facts.pod_names(0..facts.replicas?).find(|pod| !facts.members.contains_key(pod))?;
     let whole = TimestampRound::new().smallest(Unit::Minute).mode(RoundMode::Trunc);
     let minute = now.round(whole).unwrap_or(now);
     Some(format!("{missing} {minute}"))

@@ -1,10 +1,10 @@
-//! Decides which member loses its volume and is cloned anew on another node (K14).
+//! Decides which member loses its volume and is cloned again on another node (K14).
 //!
-//! A volume on a node's own disk ties its member to that node. It is given up only when the Node is gone or
-//! declared out of service, or after `failover.replaceAfter`. Besides, the member's copy of the data must
-//! provably not be needed (S6): another member accepts writes, this one is in no electorate, and enough standbys for a
-//! commit are ready. Pods that a kubelet may still run are left alone, for example those of an unreachable
-//! node. The tests have one case for each precondition.
+//! A volume on a node's local disk ties its member to that node. The operator deletes such a volume only if
+//! the Node is gone or declared out of service, or after `failover.replaceAfter`. In addition, the member's
+//! copy of the data must provably be unneeded (S6): another member accepts writes, this member is in no
+//! electorate, and enough standbys for a commit are ready. Pods that a kubelet may still be running, for
+//! example on an unreachable node, are left alone. The tests have one case for each precondition.
 
 use api::names;
 
@@ -13,7 +13,6 @@ use crate::dereference::facts::{ClaimFacts, ClusterFacts, MemberFacts, VolumeLoc
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplacementStep {
-    /// No member has to be replaced.
     None,
     /// This member has to be replaced but may not be yet.
     Held {
@@ -42,8 +41,8 @@ pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
             continue;
         };
         let Some(claim) = &member.claim else { continue };
-        // The volume is given up already. The StatefulSet controller creates the next claim, so the pod is
-        // not deleted again.
+        // The claim is already being deleted. The StatefulSet controller creates the next claim, so the pod
+        // need not be deleted again.
         if claim.terminating {
             let claim = names::data_claim(&pod);
             let why = format!(
@@ -72,8 +71,8 @@ pub fn decide_replacement(facts: &ClusterFacts) -> ReplacementStep {
     held
 }
 
-/// Finds a member whose claim never got a volume, and replaces the claim if `spec.storage` was corrected
-/// since. This happens only before there is data.
+/// Replaces a claim that never got a volume, if the user has changed `spec.storage` since it was created.
+/// This applies only while the cluster has no data.
 pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     if !facts.uninitialised {
         return None;
@@ -89,12 +88,12 @@ pub fn replace_uncorrected_claim(facts: &ClusterFacts) -> Option<Replacement> {
     })
 }
 
-/// Whether no node has the pod and none of its containers ever ran.
+/// Whether the pod is unscheduled and none of its containers has ever run.
 fn waits_for_a_node(member: &MemberFacts) -> bool {
     member.unscheduled && member.never_started && !member.terminating && !member.ready
 }
 
-/// Why a member has to be replaced.
+/// Returns why a member has to be replaced, or `None` if it does not.
 fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFacts) -> Option<String> {
     let waited = facts.replace_after.filter(|bound| member.age >= *bound);
     match claim {
@@ -110,8 +109,8 @@ fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFa
     }
 }
 
-/// Why the member's copy of the data may still be needed, and whether the member only has to leave an
-/// electorate (S6).
+/// Returns why the member's copy of the data may still be needed (S6). The flag is true if the member must
+/// leave an electorate first.
 fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> {
     let is_ready =
         |name: &String| facts.members.get(name).is_some_and(|member| member.ready && !member.terminating);
@@ -125,7 +124,8 @@ fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> 
     if facts.in_any_electorate.contains(pod) {
         return Some(("it is still in the electorate".to_owned(), true));
     }
-    // A record that was restored from a backup can name a former leader, which is ready as a standby.
+    // Readiness is not enough: a record that was restored from a backup can name a former leader, which is
+    // now ready as a standby.
     if !facts.writable {
         return Some((format!("the leader {leader} does not accept writes"), false));
     }
@@ -144,21 +144,23 @@ fn find_objection(facts: &ClusterFacts, pod: &String) -> Option<(String, bool)> 
 mod tests {
     use std::time::Duration;
 
-    use super::{super::tests::healthy, *};
+    use super::{
+        super::tests::{claim, healthy, leave_electorates},
+        *,
+    };
 
-    fn claim() -> ClaimFacts {
-        let (uid, location) = ("claim-2".into(), VolumeLocation::Anywhere);
-        ClaimFacts { uid, terminating: false, bound: true, outdated: false, location }
-    }
-
-    /// `pg-2`'s node is gone; it left the electorate.
-    fn lost(location: VolumeLocation) -> ClusterFacts {
-        let mut facts = healthy(3);
-        let member = facts.members.get_mut("pg-2").unwrap();
+    /// Makes a pod unschedulable, because its volume is at `location`.
+    fn strand(facts: &mut ClusterFacts, pod: &str, location: VolumeLocation) {
+        let member = facts.members.get_mut(pod).unwrap();
         (member.ready, member.unscheduled, member.never_started) = (false, true, true);
         member.claim = Some(ClaimFacts { location, ..claim() });
-        facts.in_any_electorate.remove("pg-2");
-        facts.in_current_electorate.remove("pg-2");
+    }
+
+    /// A cluster in which `pg-2` is unschedulable and has left the electorate.
+    fn lost(location: VolumeLocation) -> ClusterFacts {
+        let mut facts = healthy(3);
+        strand(&mut facts, "pg-2", location);
+        leave_electorates(&mut facts, "pg-2");
         facts
     }
 
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn k14_a_node_that_is_gone_or_out_of_service_gives_its_member_up() {
+    fn k14_a_member_is_replaced_if_its_node_is_gone_or_out_of_service() {
         for location in [VolumeLocation::Gone("n3".into()), VolumeLocation::OutOfService("n3".into())] {
             let replacement = replaced(&lost(location)).unwrap();
             assert_eq!(replacement.claim, ("pgdata-pg-2".into(), "claim-2".into()));
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn k14_a_node_that_is_there_or_unknown_does_not() {
+    fn k14_a_member_is_kept_if_its_node_exists_or_is_unknown() {
         for location in [VolumeLocation::On("n3".into()), VolumeLocation::Anywhere] {
             assert_eq!(decide_replacement(&lost(location)), ReplacementStep::None);
         }
@@ -221,11 +223,7 @@ mod tests {
         facts.replace_after = Some(Duration::from_secs(600));
         assert!(replaced(&facts).unwrap().pod.why.contains("longer than 600s"));
         facts.members.get_mut("pg-2").unwrap().claim.as_mut().unwrap().bound = false;
-        assert_eq!(
-            decide_replacement(&facts),
-            ReplacementStep::None,
-            "there is no volume that holds it back"
-        );
+        assert_eq!(decide_replacement(&facts), ReplacementStep::None, "no volume ties it to a node");
     }
 
     #[test]
@@ -259,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn s6_another_good_copy_must_be_sure() {
+    fn s6_enough_other_copies_must_exist() {
         let mut facts = gone();
         facts.members.get_mut("pg-1").unwrap().ready = false;
         assert!(held(&facts).contains("0 of 1 standbys"));
@@ -295,40 +293,32 @@ mod tests {
     #[test]
     fn s6_the_last_member_is_never_replaced() {
         let mut facts = healthy(1);
-        let member = facts.members.get_mut("pg-0").unwrap();
-        (member.ready, member.unscheduled, member.never_started) = (false, true, true);
-        member.claim = Some(ClaimFacts { location: VolumeLocation::Gone("n1".into()), ..claim() });
+        strand(&mut facts, "pg-0", VolumeLocation::Gone("n1".into()));
         assert!(replaced(&facts).is_none());
     }
 
     #[test]
-    fn k14_it_goes_on_where_the_objects_stand() {
+    fn k14_an_interrupted_replacement_continues_from_the_observed_objects() {
         let mut facts = gone();
         let member = facts.members.get_mut("pg-2").unwrap();
         member.claim.as_mut().unwrap().terminating = true;
-        let told = held(&facts);
-        assert!(told.contains("pg-2 the claim pgdata-pg-2 is still being deleted"), "{told}");
-        assert!(told.contains("finalizers"), "nothing is deleted meanwhile: {told}");
+        let message = held(&facts);
+        assert!(message.contains("pg-2 the claim pgdata-pg-2 is still being deleted"), "{message}");
+        assert!(message.contains("finalizers"), "nothing is deleted meanwhile: {message}");
         // The claim is deleted; the StatefulSet controller creates a new one for the pending pod.
         facts.members.get_mut("pg-2").unwrap().claim = None;
         assert_eq!(decide_replacement(&facts), ReplacementStep::None);
-        // The new claim is not bound yet, so it is pinned nowhere.
+        // The new claim is not bound yet, so it is not tied to a node.
         assert_eq!(decide_replacement(&lost(VolumeLocation::Anywhere)), ReplacementStep::None);
     }
 
     #[test]
-    fn k14_one_that_may_not_be_replaced_does_not_hold_up_another() {
+    fn k14_a_held_member_does_not_block_another_replacement() {
         let mut facts = healthy(5);
-        for (pod, in_electorate) in [("pg-3", true), ("pg-4", false)] {
-            let member = facts.members.get_mut(pod).unwrap();
-            (member.ready, member.unscheduled, member.never_started) = (false, true, true);
-            member.claim =
-                Some(ClaimFacts { uid: pod.into(), location: VolumeLocation::Gone("n".into()), ..claim() });
-            if !in_electorate {
-                facts.in_any_electorate.remove(pod);
-                facts.in_current_electorate.remove(pod);
-            }
+        for pod in ["pg-3", "pg-4"] {
+            strand(&mut facts, pod, VolumeLocation::Gone("n".into()));
         }
+        leave_electorates(&mut facts, "pg-4");
         assert_eq!(replaced(&facts).unwrap().pod.pod, "pg-4");
     }
 }

@@ -1,18 +1,16 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
 //! Members restart one at a time, while all others are ready: standbys first, from the highest ordinal, and
-//! the leader last. The leader restarts in place, which takes a second. A switchover for it could never end,
-//! because some parameters must be lowered on the primary first (P19).
+//! the leader last. The leader restarts in place, which takes about a second. Switching over instead might
+//! never finish, because some parameters must be lowered on the primary before its standbys (P19).
 
 use crate::dereference::facts::ClusterFacts;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestartStep {
-    /// No member needs a restart.
     Done,
     /// A member needs a restart but must wait, for this reason.
     Wait(String),
-    /// This member restarts now.
     Restart(String),
 }
 
@@ -49,7 +47,7 @@ mod tests {
         facts.members.get_mut("pg-2").unwrap().pending_restart = None;
         assert!(
             matches!(decide_restart(&facts), RestartStep::Wait(_)),
-            "pg-2 restarts and its pod is still ready: nobody else is named"
+            "pg-2 restarts and its pod is still ready: no other member may restart"
         );
         facts.members.get_mut("pg-2").unwrap().ready = false;
         assert!(matches!(decide_restart(&facts), RestartStep::Wait(_)), "pg-2 is still coming up");

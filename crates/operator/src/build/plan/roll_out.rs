@@ -4,7 +4,7 @@
 //! the highest ordinal, and the leader last, after a switchover. The StatefulSet has the update strategy
 //! `OnDelete`, so that Kubernetes replaces no pod by itself.
 
-use api::{WhenShort, names};
+use api::WhenShort;
 
 use super::actions::PodDeletion;
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
@@ -23,10 +23,10 @@ pub enum RollOutStep {
     },
 }
 
-/// Finds a pod that is down and does not have the template in force. It is replaced without waiting for other
-/// members. This is how a cluster recovers from a halted roll-out or a corrected spec (K12).
+/// Finds a pod that is down and does not have the active template. Such a pod is replaced without waiting for
+/// other members, which is how a cluster recovers after a rollback or a correction of the spec (K12).
 ///
-/// A member that only takes long, because it clones or recovers, is left alone.
+/// A member that may just be slow, because it is cloning or recovering, is left alone.
 pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
     facts.members.iter().find_map(|(pod, member)| {
         if !outdated(member, target) || member.ready || member.terminating {
@@ -50,8 +50,7 @@ pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str
 
 /// Decides the next step towards the template with the hash `target`.
 pub fn decide_roll_out(facts: &ClusterFacts, target: &str) -> RollOutStep {
-    let wanted: Vec<String> =
-        (0..facts.instances).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect();
+    let wanted: Vec<String> = facts.pod_names(0..facts.instances).collect();
     let is_outdated = |pod: &&String| facts.members.get(*pod).is_some_and(|member| outdated(member, target));
     let old: Vec<&String> = wanted.iter().filter(is_outdated).collect();
     if old.is_empty() {
@@ -92,8 +91,8 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if !facts.in_any_electorate.contains(pod) {
         return true;
     }
-    // With `whenShort: block`, the leader never removes a standby that its acknowledgements need. So commits
-    // wait until the pod is back.
+    // With `whenShort: block`, the leader never removes a standby that it needs for acknowledgements. Such a
+    // standby is stopped while it is still in the electorate, and commits wait until its pod is back.
     let left = facts.in_current_electorate.iter().filter(|name| *name != pod).count();
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }
@@ -104,9 +103,9 @@ fn outdated(member: &MemberFacts, target: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::healthy;
+    use super::super::tests::{healthy, leave_electorates};
     use super::*;
-    use crate::dereference::obstacle::Obstacle;
+    use crate::dereference::obstacle::PodObstacle;
 
     fn step(facts: &ClusterFacts) -> (String, bool) {
         match decide_roll_out(facts, "new") {
@@ -123,8 +122,7 @@ mod tests {
     fn standbys_first_and_the_leader_last_after_a_switchover() {
         let mut facts = healthy(3);
         assert_eq!(step(&facts), ("pg-2".into(), false), "still in the electorate");
-        facts.in_any_electorate.remove("pg-2");
-        facts.in_current_electorate.remove("pg-2");
+        leave_electorates(&mut facts, "pg-2");
         assert_eq!(step(&facts), ("pg-2".into(), true));
 
         updated(&mut facts, "pg-2");
@@ -155,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn block_with_nobody_to_spare_goes_on() {
+    fn with_block_a_needed_standby_is_replaced_while_in_the_electorate() {
         let mut facts = healthy(2);
         facts.when_short = WhenShort::Block;
         assert_eq!(step(&facts), ("pg-1".into(), true));
@@ -168,30 +166,25 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_fails_with_another_template_goes_at_once() {
+    fn a_broken_pod_with_an_outdated_template_is_deleted_immediately() {
         let mut facts = healthy(3);
         let member = facts.members.get_mut("pg-2").unwrap();
-        (member.ready, member.obstacle) = (false, Some(Obstacle::Template("ErrImagePull".into())));
-        assert_eq!(find_broken_pod(&facts, "new", None).unwrap().pod, "pg-2");
-        assert_eq!(
-            find_broken_pod(&facts, "old", None),
-            None,
-            "with the template in force it may yet come up"
-        );
+        (member.ready, member.obstacle) = (false, Some(PodObstacle::Template("ErrImagePull".into())));
+        let broken = |facts: &ClusterFacts, target, given_up| {
+            find_broken_pod(facts, target, given_up).map(|deletion| deletion.pod)
+        };
+        assert_eq!(broken(&facts, "new", None).unwrap(), "pg-2");
+        assert_eq!(broken(&facts, "old", None), None, "with the active template it may still come up");
         facts.members.get_mut("pg-2").unwrap().obstacle = None;
-        assert_eq!(find_broken_pod(&facts, "new", None), None, "it may be cloning");
-        assert_eq!(
-            find_broken_pod(&facts, "new", Some("old")).unwrap().pod,
-            "pg-2",
-            "it cannot be, with that template"
-        );
+        assert_eq!(broken(&facts, "new", None), None, "the member may be cloning");
+        assert_eq!(broken(&facts, "new", Some("old")).unwrap(), "pg-2", "its template was rolled back");
         let first = ClusterFacts { uninitialised: true, ..facts.clone() };
-        assert_eq!(find_broken_pod(&first, "new", None).unwrap().pod, "pg-2", "nor before there is data");
+        assert_eq!(broken(&first, "new", None).unwrap(), "pg-2", "there is no data to clone yet");
         facts.members.get_mut("pg-2").unwrap().never_started = true;
         assert_eq!(
-            find_broken_pod(&facts, "new", None).unwrap().pod,
+            broken(&facts, "new", None).unwrap(),
             "pg-2",
-            "nor while its image is being pulled"
+            "a pod that never started cannot be cloning"
         );
     }
 }

@@ -1,8 +1,7 @@
 //! Decides how many replicas the StatefulSet has.
 //!
-//! New members are added at once; they clone the data and join the electorate when they stream. Members are
-//! removed only after they have left every electorate and do not lead, and never while the record is not
-//! known.
+//! New members are added immediately. They clone the data and join the electorate once they stream. A member
+//! is removed only if it does not lead and has left every electorate, and never while the record is unknown.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +12,7 @@ use crate::dereference::facts::ClusterFacts;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scaling {
-    /// Replicas of the StatefulSet.
     pub replicas: u32,
-    /// Members that are to be removed.
     pub leaving: BTreeSet<String>,
     pub progress: Progress,
 }
@@ -23,23 +20,22 @@ pub struct Scaling {
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
     let Some(now) = facts.replicas.filter(|now| *now > 0) else {
-        // The members that may have the newest data start in any case, and are removed in the usual way.
+        // No replicas are running. Start every member that may have the newest data, even beyond `instances`.
+        // Later reconciliations remove the surplus members in the usual way.
         let needed = facts.in_any_electorate.iter().chain(&facts.leader).chain(&facts.unrecorded_copies);
         let ordinals = needed.filter_map(|pod| names::ordinal(&facts.cluster, pod));
         return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));
     };
     if now <= facts.instances {
-        let missing = (now..facts.instances).map(|ordinal| names::pod(&facts.cluster, ordinal));
-        let missing: Vec<String> = missing.collect();
+        let missing: Vec<String> = facts.pod_names(now..facts.instances).collect();
         let progress = if missing.is_empty() {
             Progress::Settled
         } else {
-            Progress::Scaling(format!("{} added", listed(&missing)))
+            Progress::Scaling(format!("{} added", missing.join(", ")))
         };
         return Scaling { progress, ..settled(facts.instances) };
     }
-    let leaving: BTreeSet<String> =
-        (facts.instances..now).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect();
+    let leaving: BTreeSet<String> = facts.pod_names(facts.instances..now).collect();
     let all: Vec<String> = leaving.iter().cloned().collect();
     let leads = facts.leader.as_ref().filter(|leader| leaving.contains(*leader));
     let voting: Vec<String> = leaving.intersection(&facts.in_any_electorate).cloned().collect();
@@ -48,7 +44,7 @@ pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
         (Some(leader), _) => Some(format!("{leader} leads; it is removed after a switchover")),
         (None, None) => Some("no member is removed while there is no leader".to_owned()),
         (None, Some(_)) if !voting.is_empty() => {
-            Some(format!("{} must leave the electorate before removal", listed(&voting)))
+            Some(format!("{} must leave the electorate before removal", voting.join(", ")))
         }
         (None, Some(_)) => None,
     };
@@ -57,13 +53,9 @@ pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
         None => Scaling {
             replicas: facts.instances,
             leaving,
-            progress: Progress::Scaling(format!("{} removed", listed(&all))),
+            progress: Progress::Scaling(format!("{} removed", all.join(", "))),
         },
     }
-}
-
-fn listed(pods: &[String]) -> String {
-    pods.join(", ")
 }
 
 #[cfg(test)]
@@ -72,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growing_is_at_once() {
+    fn members_are_added_immediately() {
         let facts = ClusterFacts { instances: 5, ..healthy(3) };
         let scaling = decide_scaling(&facts);
         assert_eq!((scaling.replicas, scaling.leaving.len()), (5, 0));

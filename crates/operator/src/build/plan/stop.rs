@@ -1,6 +1,8 @@
-//! Stops a cluster with `instances: 0`: the first member becomes the leader, the standbys stop, and then the leader.
+//! Stops a cluster with `instances: 0`. The first member becomes the leader, then the standbys stop, and the
+//! leader stops last.
 //!
-//! So the first member has the newest data, and the cluster can start again with any number of members.
+//! This leaves the newest data on the first member, so the cluster can start again with any number of
+//! members.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,15 +11,16 @@ use api::{WhenShort, names};
 use super::{actions::Progress, scaling::Scaling};
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
-/// How long the leader waits for a standby to end. A pod on a lost node never ends.
-const STANDBY_ENDS: Duration = Duration::from_secs(60);
-/// How long a member may be unready before the cluster counts as broken. Both members of a switchover are unready for a
-/// moment.
-const SWITCHOVER: Duration = Duration::from_secs(60);
+/// How long the operator waits for a standby to terminate before it stops the leader. A pod on a lost node
+/// never terminates.
+const STANDBY_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a member may be unready before the cluster counts as broken. Both members of a switchover are
+/// unready for a moment.
+const UNREADY_TOLERANCE: Duration = Duration::from_secs(60);
 
 pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     let (now, first) = (facts.replicas.unwrap_or_default(), names::pod(&facts.cluster, 0));
-    let standbys: BTreeSet<String> = (1..now).map(|ordinal| names::pod(&facts.cluster, ordinal)).collect();
+    let standbys: BTreeSet<String> = facts.pod_names(1..now).collect();
     let step = |replicas, what: String| Scaling {
         replicas,
         leaving: standbys.clone(),
@@ -27,7 +30,8 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
-    // A broken cluster must stop, too. Its next start then includes every member that may have the newest data.
+    // A broken cluster must stop, too. Its next start then includes every member that may have the newest
+    // data.
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {
@@ -50,7 +54,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return step(now, "the standbys leave the electorate".to_owned());
     }
     let mut others = facts.members.iter().filter(|(pod, _)| **pod != first);
-    if others.any(|(_, member)| member.terminating_for < STANDBY_ENDS) {
+    if others.any(|(_, member)| member.terminating_for < STANDBY_STOP_TIMEOUT) {
         return step(1, "the standbys end".to_owned());
     }
     step(0, format!("{first} ends"))
@@ -59,7 +63,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
 /// Whether a member is ready, or runs and was ready a moment ago.
 fn is_ready_soon(member: &MemberFacts) -> bool {
     let runs = !member.never_started && !member.terminating && member.obstacle.is_none();
-    member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < SWITCHOVER)
+    member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < UNREADY_TOLERANCE)
 }
 
 #[cfg(test)]

@@ -1,40 +1,39 @@
-//! Decides which pod template is in force.
+//! Decides which pod template the StatefulSet uses.
 //!
-//! Every new pod gets the newest template, so a roll-out cannot simply stop at a bad template: the last good
-//! template is restored (K12) until the spec changes, or an object that the template names. Templates are
-//! compared by the hash of their inputs, so that another version of the operator replaces no pod.
+//! Every new pod gets the StatefulSet's current template, so pausing a roll-out is not enough when that
+//! template is bad. Instead the operator restores the last good template (K12). It tries again when the spec
+//! changes, or an object that the template refers to. Templates are compared by the hash of their inputs, so
+//! that an operator upgrade replaces no pod.
 
 use std::time::Duration;
-
-use api::names;
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use crate::dereference::{
-    facts::{ClusterFacts, template_hash},
-    obstacle::Obstacle,
+    facts::{ClusterFacts, MemberFacts, template_hash},
+    obstacle::PodObstacle,
     template_memory::{GivenUpTemplate, TemplateMemory},
 };
 
 /// How long a member with a new template may run without becoming ready, unless it reports that it recovers.
-pub const ROLL_OUT_BOUND: Duration = Duration::from_secs(300);
+pub const ROLL_OUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct TemplateInForce {
+pub struct ActiveTemplate {
     pub template: PodTemplateSpec,
     pub hash: String,
-    /// What the operator remembers from now on.
+    /// The new content of the template ConfigMap.
     pub memory: TemplateMemory,
-    /// Why the template of the spec was taken back.
+    /// Why the spec's template was rolled back.
     pub halted: Option<String>,
 }
 
-/// Decides which template is in force. `wanted` is the template of the spec.
+/// Chooses between `wanted`, which is the spec's template, and the last good template.
 pub fn decide_template(
     facts: &ClusterFacts,
     wanted: PodTemplateSpec,
     memory: &TemplateMemory,
-) -> TemplateInForce {
+) -> ActiveTemplate {
     let hash = template_hash(wanted.metadata.as_ref()).unwrap_or_default().to_owned();
     let good = memory
         .last_good
@@ -42,7 +41,7 @@ pub fn decide_template(
         .map(|good| (good, template_hash(good.metadata.as_ref()).unwrap_or_default()));
     if let Some((good, _)) = good.filter(|(_, of_good)| *of_good == hash) {
         let memory = TemplateMemory { last_good: Some(good.clone()), given_up: None };
-        return TemplateInForce { template: good.clone(), hash, memory, halted: None };
+        return ActiveTemplate { template: good.clone(), hash, memory, halted: None };
     }
     let is_still_given_up = |given_up: &&GivenUpTemplate| {
         let references = given_up.references.as_ref();
@@ -55,21 +54,18 @@ pub fn decide_template(
         let references = Some(facts.references.clone());
         let given_up = Some(GivenUpTemplate { hash, why: why.clone(), references });
         let memory = TemplateMemory { last_good: memory.last_good.clone(), given_up };
-        return TemplateInForce {
+        return ActiveTemplate {
             template: good.clone(),
             hash: of_good.to_owned(),
             memory,
             halted: Some(why),
         };
     }
-    let is_good = (0..facts.instances.max(1)).all(|ordinal| {
-        facts
-            .members
-            .get(&names::pod(&facts.cluster, ordinal))
-            .is_some_and(|member| member.ready && member.hash.as_deref() == Some(hash.as_str()))
-    });
+    let is_ready_with_it = |member: &MemberFacts| member.ready && member.hash.as_ref() == Some(&hash);
+    let mut pods = facts.pod_names(0..facts.instances.max(1));
+    let is_good = pods.all(|pod| facts.members.get(&pod).is_some_and(is_ready_with_it));
     let last_good = if is_good { Some(wanted.clone()) } else { memory.last_good.clone() };
-    TemplateInForce {
+    ActiveTemplate {
         template: wanted,
         hash,
         memory: TemplateMemory { last_good, given_up: None },
@@ -77,25 +73,25 @@ pub fn decide_template(
     }
 }
 
-/// Keeps the last good template in force, whatever the spec says. `None` when there is none yet.
-pub fn keep_last_good(memory: &TemplateMemory) -> Option<TemplateInForce> {
+/// Makes the last good template active, regardless of the spec. Returns `None` if there is none yet.
+pub fn keep_last_good(memory: &TemplateMemory) -> Option<ActiveTemplate> {
     let template = memory.last_good.clone()?;
     let hash = template_hash(template.metadata.as_ref()).unwrap_or_default().to_owned();
-    Some(TemplateInForce { template, hash, memory: memory.clone(), halted: None })
+    Some(ActiveTemplate { template, hash, memory: memory.clone(), halted: None })
 }
 
-/// Why a template cannot be rolled out: the first member that has it does not become ready, and does not merely
-/// wait for a node, a volume or an image.
+/// Returns why a template cannot be rolled out, if a member that has it fails to become ready. Waiting for a
+/// node, a volume or an image is not a failure.
 fn find_failure(facts: &ClusterFacts, hash: &str) -> Option<String> {
     facts.members.iter().find_map(|(pod, member)| {
         if member.hash.as_deref() != Some(hash) || member.ready || member.terminating {
             return None;
         }
         match &member.obstacle {
-            Some(Obstacle::Template(why)) => Some(format!("{pod}: {why}")),
-            Some(Obstacle::Elsewhere(_) | Obstacle::Waiting(_)) => None,
-            None => (member.unready_for > ROLL_OUT_BOUND && !member.recovering)
-                .then(|| format!("{pod}: not ready within {} minutes", ROLL_OUT_BOUND.as_secs() / 60)),
+            Some(PodObstacle::Template(why)) => Some(format!("{pod}: {why}")),
+            Some(PodObstacle::Elsewhere(_) | PodObstacle::Waiting(_)) => None,
+            None => (member.unready_for > ROLL_OUT_TIMEOUT && !member.recovering)
+                .then(|| format!("{pod}: not ready within {} minutes", ROLL_OUT_TIMEOUT.as_secs() / 60)),
         }
     })
 }
@@ -116,6 +112,14 @@ mod tests {
         TemplateMemory { last_good: Some(template(hash)), given_up: None }
     }
 
+    /// Three members, of which `pg-2` has the template `hash` and is not ready.
+    fn with_unready_member(hash: &str, obstacle: Option<PodObstacle>) -> ClusterFacts {
+        let mut facts = healthy(3);
+        let member = facts.members.get_mut("pg-2").unwrap();
+        (member.ready, member.hash, member.obstacle) = (false, Some(hash.into()), obstacle);
+        facts
+    }
+
     #[test]
     fn a_template_is_good_when_every_member_is_ready_with_it() {
         let facts = healthy(3);
@@ -129,11 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn k12_a_bad_template_is_taken_back_until_the_spec_changes() {
-        let mut facts = healthy(3);
-        let member = facts.members.get_mut("pg-2").unwrap();
-        (member.ready, member.hash, member.obstacle) =
-            (false, Some("bad".into()), Some(Obstacle::Template("ErrImagePull".into())));
+    fn k12_a_bad_template_is_rolled_back_until_the_spec_changes() {
+        let facts = with_unready_member("bad", Some(PodObstacle::Template("ErrImagePull".into())));
         let halted = decide_template(&facts, template("bad"), &good("old"));
         assert_eq!((halted.hash.as_str(), halted.halted.as_deref()), ("old", Some("pg-2: ErrImagePull")));
 
@@ -153,10 +154,8 @@ mod tests {
 
     #[test]
     fn k12_a_member_that_never_becomes_ready_is_bad_too() {
-        let mut facts = healthy(3);
-        let member = facts.members.get_mut("pg-2").unwrap();
-        (member.ready, member.hash, member.unready_for) =
-            (false, Some("bad".into()), Duration::from_secs(299));
+        let mut facts = with_unready_member("bad", None);
+        facts.members.get_mut("pg-2").unwrap().unready_for = Duration::from_secs(299);
         assert_eq!(decide_template(&facts, template("bad"), &good("old")).halted, None);
         facts.members.get_mut("pg-2").unwrap().unready_for = Duration::from_secs(301);
         let halted = decide_template(&facts, template("bad"), &good("old")).halted.unwrap();
@@ -164,22 +163,18 @@ mod tests {
     }
 
     #[test]
-    fn k12_a_member_that_waits_takes_nothing_back_however_long() {
-        let mut facts = healthy(3);
-        let member = facts.members.get_mut("pg-2").unwrap();
-        (member.ready, member.hash) = (false, Some("new".into()));
-        assert!(member.age > ROLL_OUT_BOUND);
-        member.obstacle = Some(Obstacle::Waiting("waits for a node".into()));
+    fn k12_a_waiting_member_never_causes_a_rollback() {
+        let facts = with_unready_member("new", Some(PodObstacle::Waiting("waits for a node".into())));
+        assert!(facts.members["pg-2"].age > ROLL_OUT_TIMEOUT);
         let decided = decide_template(&facts, template("new"), &good("old"));
         assert_eq!((decided.hash.as_str(), decided.halted), ("new", None));
     }
 
     #[test]
     fn k12_a_change_is_tried_again_when_an_object_that_it_names_has_changed() {
-        let mut facts = ClusterFacts { references: "settings:".into(), ..healthy(3) };
-        let member = facts.members.get_mut("pg-2").unwrap();
-        (member.ready, member.hash) = (false, Some("new".into()));
-        member.obstacle = Some(Obstacle::Template("configmap \"settings\" not found".into()));
+        let obstacle = PodObstacle::Template("configmap \"settings\" not found".into());
+        let facts =
+            ClusterFacts { references: "settings:".into(), ..with_unready_member("new", Some(obstacle)) };
         let halted = decide_template(&facts, template("new"), &good("old"));
         assert_eq!(halted.hash, "old");
         let memory = TemplateMemory::from_data(&halted.memory.to_data());
@@ -191,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_operator_took_back_for_want_of_a_node_is_tried_again() {
+    fn an_older_operators_rollback_for_an_unschedulable_pod_is_ignored() {
         let memory = |why: &str| {
             let given_up = [("bad-hash", "new"), ("bad-why", why)];
             let data = given_up.map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -203,16 +198,16 @@ mod tests {
     }
 
     #[test]
-    fn without_a_good_one_there_is_nothing_to_go_back_to() {
+    fn there_is_no_rollback_without_a_good_template() {
         let mut facts = healthy(1);
         let member = facts.members.get_mut("pg-0").unwrap();
-        (member.ready, member.obstacle) = (false, Some(Obstacle::Template("ErrImagePull".into())));
+        (member.ready, member.obstacle) = (false, Some(PodObstacle::Template("ErrImagePull".into())));
         let decided = decide_template(&facts, template("old"), &TemplateMemory::default());
         assert_eq!((decided.hash.as_str(), decided.halted), ("old", None));
     }
 
     #[test]
-    fn another_operator_changes_nothing_at_rest() {
+    fn an_operator_upgrade_keeps_the_last_good_template() {
         let mut built_anew = template("old");
         built_anew.metadata.as_mut().unwrap().labels = Some([("new".to_owned(), "label".to_owned())].into());
         assert_eq!(decide_template(&healthy(3), built_anew, &good("old")).template, template("old"));

@@ -1,0 +1,46 @@
+//! Write requests that [`Calls`] does not offer. They use the operator's field manager and the usual timeout.
+
+use kube::{
+    Api, ResourceExt as _,
+    api::{Patch, PatchParams, PostParams},
+};
+use kubernetes::{CallError, Calls, FieldManager, Object, bounded};
+use serde_json::Value;
+
+/// Sends a JSON merge patch for an object that was read before. `call` names the request in errors.
+pub(crate) async fn merge_patch<K: Object>(
+    calls: &Calls,
+    call: &'static str,
+    object: &K,
+    patch: &Value,
+) -> Result<(), CallError> {
+    let (api, name) = (api_of(calls, object), object.name_any());
+    bounded(call, calls.bound(), api.patch(&name, &patch_params(), &Patch::Merge(patch))).await.map(drop)
+}
+
+/// Like [`merge_patch`], but the API server answers with the metadata only.
+pub(crate) async fn patch_metadata<K: Object>(
+    calls: &Calls,
+    object: &K,
+    metadata: &Value,
+) -> Result<(), CallError> {
+    let (api, name) = (api_of(calls, object), object.name_any());
+    let patch = Patch::Merge(serde_json::json!({"metadata": metadata}));
+    bounded("patch metadata", calls.bound(), api.patch_metadata(&name, &patch_params(), &patch))
+        .await
+        .map(drop)
+}
+
+/// Creates an object. Unlike server-side apply, this fails if the object exists.
+pub(crate) async fn create<K: Object>(calls: &Calls, object: &K) -> Result<K, CallError> {
+    let params = PostParams { field_manager: patch_params().field_manager, dry_run: false };
+    bounded("create", calls.bound(), api_of(calls, object).create(&params, object)).await
+}
+
+fn api_of<K: Object>(calls: &Calls, object: &K) -> Api<K> {
+    Api::namespaced(calls.client().clone(), &object.namespace().unwrap_or_default())
+}
+
+fn patch_params() -> PatchParams {
+    PatchParams::apply(FieldManager::OPERATOR.as_str())
+}
