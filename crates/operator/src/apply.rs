@@ -258,10 +258,8 @@ async fn apply_route(
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for family in &families {
         let family = if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 };
-        slices
-            .create_missing(route, family)
-            .await
-            .map_err(ApplyError::failed_to("create an EndpointSlice"))?;
+        let created = slices.create_missing(route, family).await;
+        created.map_err(ApplyError::failed_to("create an EndpointSlice"))?;
     }
     Ok((families, had_selector))
 }
@@ -276,10 +274,9 @@ async fn delete_pod(
 ) -> Result<Option<(String, String)>, ApplyError> {
     let Some(deletion) = &plan.delete else { return Ok(None) };
     if let Some(claim) = &plan.delete_claim {
+        let action = "delete the volume claim of a member that is cloned anew";
         let is_deleted = claim_deletion::delete_claim(calls, cluster, objects, claim, deletion).await;
-        if !is_deleted
-            .map_err(ApplyError::failed_to("delete the volume claim of a member that is cloned anew"))?
-        {
+        if !is_deleted.map_err(ApplyError::failed_to(action))? {
             return Ok(None);
         }
     }

@@ -32,6 +32,12 @@ use kube::{
 /// The guard keeps one PostgresCluster that cannot be parsed from breaking the watch for all clusters.
 pub type Root = DeserializeGuard<PostgresCluster>;
 
+/// The controllers for backups and databases watch only the metadata of clusters.
+pub(crate) type ClusterMetadata = PartialObjectMeta<PostgresCluster>;
+
+/// The namespace and name of a cluster.
+pub(crate) type ClusterKey = (String, String);
+
 /// Builds the controller for one namespace, or for all.
 pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<Root> {
     let config = watcher::Config::default();

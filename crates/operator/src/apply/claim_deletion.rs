@@ -14,7 +14,7 @@ use kubernetes::{
 use crate::{
     build::plan::actions::PodDeletion,
     dereference::{
-        facts::{VolumeLocation, is_unscheduled},
+        facts::{VolumeLocation, is_unscheduled, pod_phase},
         objects::ObservedObjects,
     },
     validate::cluster::ValidatedCluster,
@@ -47,10 +47,9 @@ pub async fn delete_claim(
         return Ok(false);
     }
     let still_waits = |now: &Pod| {
-        let phase = now.status.as_ref().and_then(|status| status.phase.as_deref());
         now.metadata.uid.as_ref() == Some(&pod.uid)
             && now.metadata.deletion_timestamp.is_none()
-            && phase == Some("Pending")
+            && pod_phase(now) == Some("Pending")
             && is_unscheduled(now)
     };
     if !calls.get::<Pod>(&cluster.namespace, &pod.pod).await?.as_ref().is_some_and(still_waits) {

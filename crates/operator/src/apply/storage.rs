@@ -18,9 +18,8 @@ pub(super) async fn apply_stateful_set(
     let own = existing.filter(|set| is_owned_by(*set, Some(&cluster.uid)));
     if let Some(outdated) = own.filter(|own| claim_template_differs(own, wanted)) {
         let deletion = applier.calls().delete(outdated, Deletion::ORPHAN).await;
-        return deletion
-            .map(|_| false)
-            .map_err(ApplyError::failed_to("replace the StatefulSet to change its claim template"));
+        deletion.map_err(ApplyError::failed_to("replace the StatefulSet to change its claim template"))?;
+        return Ok(false);
     }
     applier.apply(cluster, wanted).await.map(|_| true)
 }

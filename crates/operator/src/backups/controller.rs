@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api::{PostgresBackup, PostgresCluster};
+use api::PostgresBackup;
 use futures::StreamExt as _;
 use kube::{
     Client, ResourceExt as _,
-    core::{DeserializeGuard, PartialObjectMeta},
+    core::DeserializeGuard,
     runtime::{
         Controller,
         controller::{Action, Error as ControllerError},
@@ -16,9 +16,7 @@ use kube::{
 };
 
 use super::reconcile::{BackupsContext, Error, reconcile, reconcile_backups};
-use crate::watches::scoped;
-
-type Root = PartialObjectMeta<PostgresCluster>;
+use crate::watches::{ClusterMetadata, scoped};
 
 /// Reconciles the backups in one namespace, or in all, until `stopped`.
 pub async fn run_controller(
@@ -34,9 +32,9 @@ pub async fn run_controller(
         let backup = backup.0.ok()?;
         let key = (backup.namespace()?, backup.spec.cluster.name);
         of_backups.idle().remove(&key);
-        Some(ObjectRef::<Root>::new(&key.1).within(&key.0))
+        Some(ObjectRef::<ClusterMetadata>::new(&key.1).within(&key.0))
     };
-    let controller = Controller::new(scoped::<Root>(&client, namespace), config.clone())
+    let controller = Controller::new(scoped::<ClusterMetadata>(&client, namespace), config.clone())
         .watches(scoped::<DeserializeGuard<PostgresBackup>>(&client, namespace), config, backups)
         .graceful_shutdown_on(stopped)
         .run(reconcile, handle_error, Arc::clone(&context))
@@ -59,7 +57,7 @@ pub async fn run_controller(
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
-fn handle_error(cluster: Arc<Root>, error: &Error, context: Arc<BackupsContext>) -> Action {
+fn handle_error(cluster: Arc<ClusterMetadata>, error: &Error, context: Arc<BackupsContext>) -> Action {
     let pause = context.backoff.next_pause(&cluster.uid().unwrap_or_default());
     let (namespace, cluster) = (cluster.namespace(), cluster.name_any());
     tracing::warn!(

@@ -11,14 +11,20 @@ use api::{
     backups::{BackupPhase, PostgresBackupStatus},
     names,
 };
-use kube::{ResourceExt as _, core::PartialObjectMeta, runtime::controller::Action};
+use kube::{ResourceExt as _, runtime::controller::Action};
 use kubernetes::{CallError, Calls, ErrorClass, FieldManager, delete::Deletion, events::EventRecorder};
 
 use super::{
     drill::continue_drill,
     plan::{BackupPlan, make_plan},
 };
-use crate::{backoff::Backoff, metrics::Metrics, settings_entry, writes};
+use crate::{
+    backoff::Backoff,
+    metrics::Metrics,
+    settings_entry,
+    watches::{ClusterKey, ClusterMetadata},
+    writes,
+};
 
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Applies while the ConfigMap with the members' settings does not exist yet.
@@ -31,8 +37,6 @@ pub enum Error {
     #[error("the reconciliation timed out after {RECONCILE_TIMEOUT:?}")]
     Timeout,
 }
-
-pub(super) type ClusterKey = (String, String);
 
 pub struct BackupsContext {
     pub(super) calls: Calls,
@@ -56,7 +60,7 @@ impl BackupsContext {
 
 /// The controller's entry point. Skips idle clusters and applies the timeout.
 pub(super) async fn reconcile(
-    cluster: Arc<PartialObjectMeta<PostgresCluster>>,
+    cluster: Arc<ClusterMetadata>,
     context: Arc<BackupsContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());

@@ -8,9 +8,7 @@ use std::{
 use api::databases::ClusterReference;
 use kubernetes::Calls;
 
-use crate::backoff::Backoff;
-
-pub(super) type ClusterKey = (String, String);
+use crate::{backoff::Backoff, watches::ClusterKey};
 
 pub struct DatabasesContext {
     pub(super) calls: Calls,

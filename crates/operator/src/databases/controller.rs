@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::{PostgresCluster, PostgresDatabase, PostgresRole, databases::ClusterReference, names::labels};
+use api::{PostgresDatabase, PostgresRole, databases::ClusterReference, names::labels};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{
@@ -21,9 +21,7 @@ use super::{
     context::DatabasesContext,
     reconcile::{Error, reconcile, reconcile_resources},
 };
-use crate::watches::scoped;
-
-type Root = PartialObjectMeta<PostgresCluster>;
+use crate::watches::{ClusterMetadata, scoped};
 
 /// Reconciles the resources in one namespace, or in all, until `stopped`.
 pub async fn run_controller(
@@ -49,7 +47,7 @@ pub async fn run_controller(
         note_reference(&secrets_context, secret.namespace(), cluster)
     };
     let missing_context = &context;
-    let controller = Controller::new(scoped::<Root>(&client, namespace), config.clone())
+    let controller = Controller::new(scoped::<ClusterMetadata>(&client, namespace), config.clone())
         .watches(scoped::<DeserializeGuard<PostgresRole>>(&client, namespace), config.clone(), roles)
         .watches(scoped::<DeserializeGuard<PostgresDatabase>>(&client, namespace), config.clone(), databases)
         .watches(
@@ -87,7 +85,7 @@ pub async fn run_controller(
 fn note_references<K: Resource<DynamicType = ()> + 'static>(
     context: Arc<DatabasesContext>,
     cluster: impl Fn(&K) -> ClusterReference + Send + Sync + 'static,
-) -> impl Fn(DeserializeGuard<K>) -> Option<ObjectRef<Root>> + Send + Sync + 'static {
+) -> impl Fn(DeserializeGuard<K>) -> Option<ObjectRef<ClusterMetadata>> + Send + Sync + 'static {
     move |resource| {
         let resource = resource.0.ok()?;
         note_reference(&context, resource.namespace(), cluster(&resource))
@@ -98,13 +96,13 @@ fn note_reference(
     context: &DatabasesContext,
     namespace: Option<String>,
     cluster: ClusterReference,
-) -> Option<ObjectRef<Root>> {
+) -> Option<ObjectRef<ClusterMetadata>> {
     let (namespace, name) = context.note_reference(namespace?, cluster);
     Some(ObjectRef::new(&name).within(&namespace))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
-fn handle_error(cluster: Arc<Root>, error: &Error, context: Arc<DatabasesContext>) -> Action {
+fn handle_error(cluster: Arc<ClusterMetadata>, error: &Error, context: Arc<DatabasesContext>) -> Action {
     let pause = context.backoff.next_pause(&cluster.uid().unwrap_or_default());
     let (namespace, cluster) = (cluster.namespace(), cluster.name_any());
     tracing::warn!(

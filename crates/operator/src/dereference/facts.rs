@@ -212,9 +212,17 @@ pub fn template_hash(metadata: Option<&ObjectMeta>) -> Option<&str> {
 /// Whether the scheduler found no node for a pod.
 pub fn is_unscheduled(pod: &Pod) -> bool {
     let assigned = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some();
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let refused = |condition: &PodCondition| condition.type_ == "PodScheduled" && condition.status == "False";
-    !assigned && conditions.into_iter().flatten().any(refused)
+    !assigned && scheduling_failure(pod).is_some()
+}
+
+/// The condition `PodScheduled`, if it is false.
+pub fn scheduling_failure(pod: &Pod) -> Option<&PodCondition> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")
+}
+
+pub fn pod_phase(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.phase.as_deref()
 }
 
 /// Whether the leader is ready and `pgwrite` routes to it in the record's epoch. A leader publishes that
@@ -359,8 +367,7 @@ fn member_facts(
                 ready,
                 terminating: seen.terminating,
                 terminating_for: deletion_requested_at(pod).as_ref().map_or(Duration::ZERO, since),
-                never_started: pod.status.as_ref().and_then(|status| status.phase.as_deref())
-                    == Some("Pending"),
+                never_started: pod_phase(pod) == Some("Pending"),
                 obstacle: (!ready).then(|| PodObstacle::find(pod, age, observed)).flatten(),
                 age,
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),

@@ -8,7 +8,10 @@ use std::time::Duration;
 use api::names;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 
-use super::objects::ObservedObjects;
+use super::{
+    facts::{pod_phase, scheduling_failure},
+    objects::ObservedObjects,
+};
 use crate::admission::advise;
 
 /// Younger pods have no obstacle reported, because most startup problems resolve themselves.
@@ -61,7 +64,7 @@ impl PodObstacle {
         let status = pod.status.as_ref()?;
         containers(status)
             .find_map(of_container)
-            .or_else(|| of_scheduling(pod, status, observed))
+            .or_else(|| of_scheduling(pod, observed))
             .or_else(|| of_start(pod, status, observed))
     }
 }
@@ -69,7 +72,7 @@ impl PodObstacle {
 /// Whether the pod is scheduled, but at most its init containers have run.
 pub fn is_starting(pod: &Pod) -> bool {
     let is_assigned = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-    is_assigned && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Pending")
+    is_assigned && pod_phase(pod) == Some("Pending")
 }
 
 fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
@@ -109,11 +112,8 @@ fn of_container(container: &ContainerStatus) -> Option<PodObstacle> {
 /// The scheduler's message for a pod whose claim has no volume, although the binding mode is `Immediate`.
 const NO_VOLUME: &str = "unbound immediate PersistentVolumeClaims";
 
-fn of_scheduling(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
-    let mut conditions = status.conditions.iter().flatten();
-    let unscheduled =
-        conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?;
-    let message = unscheduled.message.as_deref().unwrap_or_default();
+fn of_scheduling(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
+    let message = scheduling_failure(pod)?.message.as_deref().unwrap_or_default();
     if message.contains(NO_VOLUME)
         && let Some(why) = missing_volume(pod, observed)
     {

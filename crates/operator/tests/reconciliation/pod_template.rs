@@ -11,7 +11,7 @@ const ADVICE: &str =
     "remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true";
 
 /// Pod specs, each with the field that its refusal names.
-const POD: [(&str, &str); 14] = [
+const POD: [(&str, &str); 8] = [
     ("hostNetwork: true", "spec.hostNetwork: true"),
     ("hostPID: true", "spec.hostPID: true"),
     ("hostIPC: true", "spec.hostIPC: true"),
@@ -22,27 +22,6 @@ const POD: [(&str, &str); 14] = [
     (
         "securityContext: {sysctls: [{name: kernel.msgmax, value: '1'}]}",
         "spec.securityContext.sysctls[0].name: kernel.msgmax",
-    ),
-    (
-        "securityContext: {windowsOptions: {hostProcess: true}}",
-        "spec.securityContext.windowsOptions.hostProcess: true",
-    ),
-    (
-        "securityContext: {seccompProfile: {type: Unconfined}}",
-        "spec.securityContext.seccompProfile.type: Unconfined",
-    ),
-    (
-        "securityContext: {appArmorProfile: {type: Unconfined}}",
-        "spec.securityContext.appArmorProfile.type: Unconfined",
-    ),
-    ("securityContext: {seLinuxOptions: {type: spc_t}}", "spec.securityContext.seLinuxOptions.type: spc_t"),
-    (
-        "securityContext: {seLinuxOptions: {user: system_u}}",
-        "spec.securityContext.seLinuxOptions.user: system_u",
-    ),
-    (
-        "securityContext: {seLinuxOptions: {role: system_r}}",
-        "spec.securityContext.seLinuxOptions.role: system_r",
     ),
     ("hostNetwork: true, hostPID: true", "spec.hostNetwork: true, spec.hostPID: true"),
     (
@@ -55,14 +34,8 @@ const POD: [(&str, &str); 14] = [
     ),
 ];
 
-const CONTAINER: [(&str, &str); 14] = [
-    ("securityContext: {privileged: true}", "securityContext.privileged: true"),
-    (
-        "securityContext: {capabilities: {add: [CHOWN, SYS_ADMIN]}}",
-        "securityContext.capabilities.add[1]: SYS_ADMIN",
-    ),
-    ("securityContext: {capabilities: {add: [ALL]}}", "securityContext.capabilities.add[0]: ALL"),
-    ("securityContext: {procMount: Unmasked}", "securityContext.procMount: Unmasked"),
+/// Fields that both a pod and a container have.
+const BOTH: [(&str, &str); 6] = [
     (
         "securityContext: {seccompProfile: {type: Unconfined}}",
         "securityContext.seccompProfile.type: Unconfined",
@@ -78,6 +51,16 @@ const CONTAINER: [(&str, &str); 14] = [
         "securityContext: {windowsOptions: {hostProcess: true}}",
         "securityContext.windowsOptions.hostProcess: true",
     ),
+];
+
+const CONTAINER: [(&str, &str); 8] = [
+    ("securityContext: {privileged: true}", "securityContext.privileged: true"),
+    (
+        "securityContext: {capabilities: {add: [CHOWN, SYS_ADMIN]}}",
+        "securityContext.capabilities.add[1]: SYS_ADMIN",
+    ),
+    ("securityContext: {capabilities: {add: [ALL]}}", "securityContext.capabilities.add[0]: ALL"),
+    ("securityContext: {procMount: Unmasked}", "securityContext.procMount: Unmasked"),
     ("ports: [{containerPort: 1}, {containerPort: 80, hostPort: 80}]", "ports[1].hostPort: 80"),
     (
         "livenessProbe: {httpGet: {port: 80, host: node.test}}, readinessProbe: {tcpSocket: {port: 80, host: node.test}}",
@@ -94,12 +77,13 @@ const CONTAINER: [(&str, &str); 14] = [
 fn each_field_that_reaches_the_node_is_refused_unless_the_chart_allows_it() {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let pod = POD.map(|(written, expected)| (written.to_owned(), expected.to_owned()));
+    let shared = BOTH.map(|(written, field)| (written.to_owned(), format!("spec.{field}")));
     let containers = ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|kind| {
-        CONTAINER.map(|(written, expected)| {
+        CONTAINER.into_iter().chain(BOTH).map(move |(written, expected)| {
             (format!("{kind}: [{{name: side, image: x, {written}}}]"), format!("spec.{kind}[0].{expected}"))
         })
     });
-    for (written, expected) in pod.into_iter().chain(containers) {
+    for (written, expected) in pod.into_iter().chain(shared).chain(containers) {
         let cluster = with_spec(&format!("  podTemplate: {{spec: {{{written}}}}}"));
         let refusal = validated(&cluster).expect_err(&written).to_string();
         assert!(refusal.starts_with("podTemplate: a pod could reach its node with spec."), "{refusal}");

@@ -14,6 +14,8 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use kube::ResourceExt as _;
 
+use crate::dereference::facts::{pod_phase, scheduling_failure};
+
 /// How long the restoring member may keep failing. It retries meanwhile, because the object store may be
 /// unavailable only briefly.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -104,15 +106,12 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         }
         _ => {}
     }
-    let pod_status = pod.and_then(|pod| pod.status.as_ref());
+
     let is_leaving = pod.is_some_and(|pod| pod.metadata.deletion_timestamp.is_some());
-    if pod_status.and_then(|status| status.phase.as_deref()) == Some("Running") && !is_leaving {
+    if pod.and_then(pod_phase) == Some("Running") && !is_leaving {
         return DrillState::Running;
     }
-    let conditions = pod_status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
-    let unscheduled = conditions
-        .filter(|it| it.type_ == "PodScheduled" && it.status == "False")
-        .find_map(|it| it.message.as_ref());
+    let unscheduled = pod.and_then(|pod| scheduling_failure(pod)?.message.as_ref());
     let why = unscheduled.map(|why| format!(": {why}")).unwrap_or_default();
     DrillState::blocked(format!("the pod of the temporary cluster does not run{why}"))
 }
