@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use crate::checkout;
-use crate::deploy::{self, ImageNames, Target};
+use crate::deploy::{self, DeployTarget, ImageNames};
 use crate::rig::StartedRig;
 use crate::{command, packages};
 
@@ -49,11 +49,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let started = Instant::now();
     let (target, options, client_image) = target_and_images(arguments)?;
     let rig = match target {
-        Target::Rig => {
+        DeployTarget::Rig => {
             packages::ensure_installed()?;
             StartedRig::unless_running(None, &["--nodes", &arguments.nodes.to_string()])?
         }
-        Target::Own(_) => None,
+        DeployTarget::Own(_) => None,
     };
     let mut leftovers = Leftovers { target: target.clone(), chart: false, namespace: false };
     match run_steps(&target, &options, &client_image, &mut leftovers) {
@@ -78,10 +78,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
 }
 
-fn target_and_images(arguments: &Arguments) -> Result<(Target, ImageNames, String)> {
+fn target_and_images(arguments: &Arguments) -> Result<(DeployTarget, ImageNames, String)> {
     let defaults = ImageNames::default();
     let Some(kubeconfig) = &arguments.kubeconfig else {
-        return Ok((Target::Rig, defaults, client::IMAGE.to_owned()));
+        return Ok((DeployTarget::Rig, defaults, client::IMAGE.to_owned()));
     };
     let image =
         arguments.image.clone().context("--kubeconfig needs --image: your nodes must be able to pull it")?;
@@ -89,16 +89,16 @@ fn target_and_images(arguments: &Arguments) -> Result<(Target, ImageNames, Strin
     let postgres = arguments.postgres_image.clone().context("--kubeconfig needs --postgres-image, too")?;
     let options = ImageNames { image, postgres: vec![("17".to_owned(), postgres)] };
     let kubeconfig = std::path::absolute(kubeconfig).context("the path of the kubeconfig")?;
-    Ok((Target::Own(kubeconfig), options, client))
+    Ok((DeployTarget::Own(kubeconfig), options, client))
 }
 
 fn run_steps(
-    target: &Target,
+    target: &DeployTarget,
     options: &ImageNames,
     client_image: &str,
     leftovers: &mut Leftovers,
 ) -> Result<()> {
-    if matches!(target, Target::Rig) {
+    if matches!(target, DeployTarget::Rig) {
         command::run("build the images and load them into the nodes", checkout::xtask(["images", "load"])?)?;
     }
     leftovers.note_chart()?;
@@ -138,7 +138,7 @@ struct PrimaryPod {
 }
 
 /// Waits until three members are ready and labeled, and the primary is a different pod than `former`.
-fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<PrimaryPod> {
+fn await_members(target: &DeployTarget, former: Option<&PrimaryPod>) -> Result<PrimaryPod> {
     until(|| {
         let get = ["get", "pods", "--output=json", "--selector", MEMBER_SELECTOR];
         let pods: Value = serde_json::from_str(&kubectl(target, get)?).context("reading the pods")?;
@@ -174,17 +174,17 @@ fn await_members(target: &Target, former: Option<&PrimaryPod>) -> Result<Primary
     })
 }
 
-fn roles(target: &Target) -> Result<String> {
+fn roles(target: &DeployTarget) -> Result<String> {
     kubectl(target, ["get", "pods", "--selector", MEMBER_SELECTOR, "--label-columns", "role"])
 }
 
 /// Runs `kubectl` in the demonstration's namespace and returns its output.
-fn kubectl<const N: usize>(target: &Target, arguments: [&str; N]) -> Result<String> {
+fn kubectl<const N: usize>(target: &DeployTarget, arguments: [&str; N]) -> Result<String> {
     command::output(target.kubectl(arguments)?.args(["--namespace", NAMESPACE]))
 }
 
 /// Creates the namespace, after removing one that an earlier demonstration has left.
-fn recreate_namespace(target: &Target, leftovers: &mut Leftovers) -> Result<()> {
+fn recreate_namespace(target: &DeployTarget, leftovers: &mut Leftovers) -> Result<()> {
     remove_namespace(target)?;
     let manifest = json!({
         "apiVersion": "v1", "kind": "Namespace",
@@ -195,7 +195,7 @@ fn recreate_namespace(target: &Target, leftovers: &mut Leftovers) -> Result<()> 
     Ok(())
 }
 
-fn remove_namespace(target: &Target) -> Result<()> {
+fn remove_namespace(target: &DeployTarget) -> Result<()> {
     if !command::succeeds(&mut target.kubectl(["get", "namespace", NAMESPACE])?)? {
         return Ok(());
     }
@@ -210,7 +210,7 @@ fn remove_namespace(target: &Target) -> Result<()> {
 
 /// The objects to remove when a step fails on a Kubernetes cluster that this command did not start.
 struct Leftovers {
-    target: Target,
+    target: DeployTarget,
     chart: bool,
     namespace: bool,
 }
@@ -242,15 +242,15 @@ impl Leftovers {
     }
 }
 
-fn print_next_steps(target: &Target) {
+fn print_next_steps(target: &DeployTarget) {
     match target {
-        Target::Rig => {
+        DeployTarget::Rig => {
             println!("  eval \"$(cargo xtask rig env)\"");
             println!("  kubectl --namespace {NAMESPACE} get postgresclusters,pods --label-columns role");
             println!("  kubectl --namespace {NAMESPACE} exec -it {CLUSTER}-0 -- psql --username postgres");
             println!("  cargo xtask rig down          # removes all of it");
         }
-        Target::Own(kubeconfig) => {
+        DeployTarget::Own(kubeconfig) => {
             println!("  export KUBECONFIG={}", kubeconfig.display());
             println!("  kubectl --namespace {NAMESPACE} get postgresclusters,pods --label-columns role");
             println!("  kubectl delete namespace {NAMESPACE}");

@@ -18,14 +18,14 @@ pub(crate) const NAMESPACE: &str = "matriarch";
 
 /// The Kubernetes cluster to install on.
 #[derive(Clone, Debug)]
-pub(crate) enum Target {
+pub(crate) enum DeployTarget {
     /// The rig, with its own `kubectl` and `helm`.
     Rig,
     /// The cluster of this kubeconfig, with the user's `kubectl` and `helm`.
     Own(PathBuf),
 }
 
-impl Target {
+impl DeployTarget {
     pub(crate) fn kubectl<const N: usize>(&self, arguments: [&str; N]) -> Result<Command> {
         self.program("kubectl", arguments)
     }
@@ -67,7 +67,7 @@ impl Default for ImageNames {
 pub(crate) struct Arguments {}
 
 pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
-    run(&Target::Rig, &ImageNames::default())?;
+    run(&DeployTarget::Rig, &ImageNames::default())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn command(_: &Arguments) -> Result<ExitCode> {
 ///
 /// CRDs from another installation are left alone, because removing or adopting them could delete the clusters
 /// of that installation.
-pub(crate) fn run(target: &Target, options: &ImageNames) -> Result<()> {
+pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
     std::fs::write(values.path(), values_of(options).to_string()).context("writing the chart's values")?;
@@ -94,7 +94,7 @@ pub(crate) fn run(target: &Target, options: &ImageNames) -> Result<()> {
 }
 
 /// Fails if the CRDs exist and do not belong to our release. The error names the clusters that use them.
-fn refuse_foreign_definitions(target: &Target) -> Result<()> {
+fn refuse_foreign_definitions(target: &DeployTarget) -> Result<()> {
     const NAME: &str = "postgresclusters.matriarch.dev";
     let mut get =
         target.kubectl(["get", "customresourcedefinition", NAME, "--ignore-not-found", "--output=json"])?;

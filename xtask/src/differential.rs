@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::servers::{self, Servers};
+use crate::servers::{self, ServerRoot};
 use crate::workspace;
 
 /// Runs the test on every major version or on one. Other arguments are passed on to the test.
@@ -22,7 +22,7 @@ pub(crate) struct Arguments {
 }
 
 /// The command that runs the test on the servers of one major version.
-pub(crate) fn command(servers: &Servers, arguments: &[String]) -> Result<Command> {
+pub(crate) fn command(servers: &ServerRoot, arguments: &[String]) -> Result<Command> {
     let programs = workspace::tests(&["--test", "faithful"])?;
     let mut test = programs.first().context("cargo built no test `faithful`")?.beside(servers)?;
     test.args(arguments);

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::deploy::{self, Target};
+use crate::deploy::{self, DeployTarget};
 use crate::{checkout, command, workspace};
 
 /// Builds the program, loads the images of this checkout into the running rig, and installs the charts.
@@ -12,7 +12,7 @@ pub(crate) fn prepare() -> Result<Command> {
     let mut program = workspace::program("matriarch-e2e", "dev")?;
     command::run("build the images and load them", checkout::xtask(["images", "load"])?)?;
     load_image("s3")?;
-    deploy::run(&Target::Rig, &deploy::ImageNames::default())?;
+    deploy::run(&DeployTarget::Rig, &deploy::ImageNames::default())?;
     program.env("MATRIARCH_XTASK", checkout::own_program()?).env_remove("KUBECONFIG");
     Ok(program)
 }

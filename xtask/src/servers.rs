@@ -34,14 +34,14 @@ pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
 /// The root file system with the server programs of one major version.
-pub(crate) struct Servers {
+pub(crate) struct ServerRoot {
     pub(crate) major: u8,
     root: PathBuf,
 }
 
 /// Returns the servers of the wanted majors, oldest first. Building missing images and root file systems
 /// takes a minute or two.
-pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<Servers>> {
+pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<ServerRoot>> {
     packages::ensure_installed()?;
     let cache = Cache::open()?;
     let mut servers = Vec::new();
@@ -50,13 +50,13 @@ pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<Servers>> {
         let key = Key::new("servers 1").with(archive.to_string_lossy().as_bytes());
         let root =
             cache.ensure("servers", &major.to_string(), &key, "", |root| unpack(major, &archive, root))?;
-        servers.push(Servers { major, root });
+        servers.push(ServerRoot { major, root });
     }
     ensure!(!servers.is_empty(), "the tests have no servers of that major version");
     Ok(servers)
 }
 
-impl Servers {
+impl ServerRoot {
     /// A command that runs its next argument inside this root file system.
     pub(crate) fn runner(&self) -> Result<Command> {
         let mut runner = Command::new("unshare");

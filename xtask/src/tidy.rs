@@ -50,7 +50,6 @@ pub(crate) struct Arguments {
     clippy: bool,
 }
 
-
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut is_clean = true;
     let tree = checkout::root();
@@ -67,7 +66,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     Ok(if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
-
 
 pub(crate) fn clippy() -> std::process::Command {
     checkout::cargo(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"])
@@ -103,7 +101,6 @@ fn forbidden_dependencies(tree: &Path) -> Result<Vec<String>> {
     for (directory, forbidden) in FORBIDDEN_DEPENDENCIES {
         for name in dependencies(&tree.join(directory))? {
             if forbidden.contains(&name.as_str()) {
-                
                 offenders.push(format!("{directory} depends on {name}"));
             }
         }

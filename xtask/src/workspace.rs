@@ -9,9 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use crate::servers::Servers;
+use crate::servers::ServerRoot;
 use crate::{checkout, command};
-
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TestProgram {
@@ -32,7 +31,7 @@ impl TestProgram {
     }
 
     /// Like [`Self::command`], but inside the root file system of one major version of PostgreSQL.
-    pub(crate) fn beside(&self, servers: &Servers) -> Result<Command> {
+    pub(crate) fn beside(&self, servers: &ServerRoot) -> Result<Command> {
         let mut runner = servers.runner()?;
         runner.arg(&self.path);
         Ok(self.in_its_directory(runner))

@@ -4,7 +4,7 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use kubernetes::client::Origin;
 
-use crate::config::{Config, SupervisorConfig};
+use crate::config::{AgentConfig, SupervisorConfig};
 use crate::{archive_command, install, record_export, run, supervisor};
 
 /// The agent in every PostgreSQL pod: takes part in the election and controls PostgreSQL.
@@ -24,12 +24,12 @@ pub enum AgentMode {
     /// PID 1 of the database's container: runs the agent and PostgreSQL.
     Supervise(SupervisorConfig),
     /// Runs the agent itself. Only the supervisor starts this command.
-    Run(Box<Config>),
+    Run(Box<AgentConfig>),
     /// PostgreSQL's `archive_command`.
     #[command(hide = true)]
     Archive(archive_command::ArchiveCommand),
     /// Prints the record as this member last saw it, as a Lease that can replace the cluster's deleted Lease.
-    Record(Box<Config>),
+    Record(Box<AgentConfig>),
 }
 
 impl AgentCli {

@@ -12,7 +12,7 @@ use ha::MemberName;
 
 /// Flags and environment of `matriarch-agent run`.
 #[derive(Debug, Clone, Args)]
-pub struct Config {
+pub struct AgentConfig {
     /// The name of this pod.
     #[arg(long, env = "POD_NAME")]
     pub pod_name: String,
@@ -39,7 +39,7 @@ pub struct Config {
     pub cluster_uid: String,
     /// The directories of this pod.
     #[command(flatten)]
-    pub places: Places,
+    pub places: Directories,
     /// The address on which the agent serves `/readyz`, `/status` and `/metrics`.
     #[arg(long, env = "MATRIARCH_HTTP_LISTEN", default_value_t = any_address(ports::HTTP))]
     pub http_listen: SocketAddr,
@@ -63,7 +63,7 @@ pub struct Config {
 
 /// Directories that both the supervisor and the agent need.
 #[derive(Debug, Clone, Args)]
-pub struct Places {
+pub struct Directories {
     /// The data volume.
     #[arg(long, env = "MATRIARCH_VOLUME", default_value = paths::VOLUME)]
     pub volume: PathBuf,
@@ -78,7 +78,7 @@ pub struct Places {
     pub socket: PathBuf,
 }
 
-impl Places {
+impl Directories {
     /// The directory beside PGDATA that holds the lock, the promise and the saved settings.
     pub fn state(&self) -> PathBuf {
         self.volume.join("matriarch")
@@ -90,7 +90,7 @@ impl Places {
     }
 }
 
-impl Config {
+impl AgentConfig {
     pub fn member(&self) -> MemberName {
         MemberName(self.pod_name.clone())
     }
@@ -106,7 +106,7 @@ impl Config {
 pub struct SupervisorConfig {
     /// The directories of this pod.
     #[command(flatten)]
-    pub places: Places,
+    pub places: Directories,
     /// The address on which the supervisor answers the liveness probe.
     #[arg(long, env = "MATRIARCH_LIVE_LISTEN", default_value_t = any_address(ports::LIVE))]
     pub live_listen: SocketAddr,

@@ -24,7 +24,7 @@ pub const MAX_PACKET: usize = 64 * 1024;
 /// ([`postgres::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct StartCommand {
+pub struct PostmasterCommand {
     pub program: PathBuf,
     pub args: Vec<String>,
     /// PGDATA. Every PostgreSQL process has this working directory, which identifies leftover processes.
@@ -70,7 +70,7 @@ pub enum ToSupervisor {
         at: Instant,
     },
     /// Start PostgreSQL. The answer is `Started` or `Refused`.
-    Start(StartCommand),
+    Start(PostmasterCommand),
     /// Send SIGKILL to every PostgreSQL process. The answer is `AllGone`, even if no process ran.
     Kill {
         /// Increases with each request. The answer repeats it, so that an older `AllGone` can be ignored.

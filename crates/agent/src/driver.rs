@@ -72,7 +72,7 @@ use kubernetes::watch::Watch;
 use tokio::task::JoinHandle;
 
 use crate::clock;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::http::StatusHandle;
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
@@ -100,7 +100,7 @@ const MAX_ITERATION_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs the main loop. Returns after it has told the supervisor that the pod may end, or with an error that
 /// requires a restart of the agent.
 pub async fn run(
-    config: Config,
+    config: AgentConfig,
     api_server: Origin,
     postmaster: Postmaster,
     channel: Channel,

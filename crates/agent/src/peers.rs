@@ -26,7 +26,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 use lost_record_answer::LostRecordAnswer;
-pub use notes::Notes;
+pub use notes::MemberNotes;
 use table::PeerTable;
 pub use trust::TrustError;
 
@@ -61,7 +61,7 @@ struct Shared {
     /// The next announcement to send. `sent_at` and `echoes` are filled in when it is sent.
     own_announcement: watch::Sender<Option<Arc<Announcement>>>,
     /// The notes that are sent with each announcement.
-    notes: Mutex<Notes>,
+    notes: Mutex<MemberNotes>,
     lost_record: LostRecordAnswer,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
     outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
@@ -144,12 +144,12 @@ impl Channel {
     }
 
     /// Sets the notes for users about this member. They are sent with the next announcement.
-    pub fn note(&self, notes: Notes) {
+    pub fn note(&self, notes: MemberNotes) {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }
 
     /// The last notes of every member heard since this agent started.
-    pub fn notes(&self) -> BTreeMap<MemberName, Notes> {
+    pub fn notes(&self) -> BTreeMap<MemberName, MemberNotes> {
         self.shared.table().notes()
     }
 

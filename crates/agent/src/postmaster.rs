@@ -16,7 +16,7 @@ use ha::{Boot, Instant};
 use postgres::steps::{self, StepKind};
 use tokio::sync::watch;
 
-pub use crate::control::{Exit, PostmasterSignal, StartCommand};
+pub use crate::control::{Exit, PostmasterCommand, PostmasterSignal};
 use crate::control::{ToAgent, ToSupervisor};
 pub use loop_progress::LoopProgress;
 pub use state::PostmasterState;
@@ -115,7 +115,7 @@ impl Postmaster {
     ///
     /// # Errors
     /// After [`PostmasterError::Silent`], PostgreSQL may still start. The state shows whether it did.
-    pub async fn start(&self, command: StartCommand) -> Result<u32, PostmasterError> {
+    pub async fn start(&self, command: PostmasterCommand) -> Result<u32, PostmasterError> {
         let _one_at_a_time = self.inner.starting.lock().await;
         let mut refused = self.inner.refused.clone();
         refused.mark_unchanged();

@@ -16,13 +16,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use postgres::Layout;
 use postgres::durable_file::DurableFile;
 
-use crate::config::Config;
+use crate::config::AgentConfig;
 
 /// Prints the Lease as JSON to standard output, and the record's epoch and generation to standard error.
 ///
 /// # Errors
 /// The volume has no copy of the record, or the copy cannot be read.
-pub(crate) fn print_lease(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn print_lease(config: &AgentConfig) -> anyhow::Result<()> {
     let file = DurableFile::<Promise>::new(Layout::new(&config.places.volume).promise());
     let promise = file.load()?.context("this volume holds no promise yet")?;
     let record = promise.last_record.context("this member has never seen a record")?;

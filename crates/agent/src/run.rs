@@ -7,7 +7,7 @@ use anyhow::Context;
 use kubernetes::client::Origin;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::driver;
 use crate::http::{self, StatusHandle};
 use crate::peers::{self, Channel};
@@ -18,7 +18,7 @@ use crate::postmaster::{LoopProgress, Postmaster};
 ///
 /// # Errors
 /// The agent cannot start, or its main loop failed. The supervisor then restarts it.
-pub fn run(config: Config, api_server: Origin) -> anyhow::Result<()> {
+pub fn run(config: AgentConfig, api_server: Origin) -> anyhow::Result<()> {
     // An agent without its supervisor must not act on anything.
     set_parent_process_death_signal(Some(Signal::KILL)).context("cannot tie the agent to its supervisor")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -29,7 +29,7 @@ pub fn run(config: Config, api_server: Origin) -> anyhow::Result<()> {
     runtime.block_on(serve(config, api_server))
 }
 
-async fn serve(config: Config, api_server: Origin) -> anyhow::Result<()> {
+async fn serve(config: AgentConfig, api_server: Origin) -> anyhow::Result<()> {
     let postmaster = Postmaster::connect(LoopProgress::default()).await.context("no supervisor")?;
     let status = StatusHandle::default();
     let listener = listener::bind(config.http_listen)

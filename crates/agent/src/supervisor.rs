@@ -32,7 +32,7 @@ use serde_json::json;
 
 use crate::clock;
 use crate::config::SupervisorConfig;
-use crate::control::{Exit, StartCommand, ToAgent, ToSupervisor};
+use crate::control::{Exit, PostmasterCommand, ToAgent, ToSupervisor};
 use agent_process::AgentProcess;
 use child_log::{ChildLog, LogSource};
 use livez::Livez;
@@ -261,7 +261,7 @@ impl Supervisor {
         }
     }
 
-    fn start_postgres(&mut self, command: &StartCommand) {
+    fn start_postgres(&mut self, command: &PostmasterCommand) {
         let refuse = if !self.lock.permits_start() {
             Some("another process holds the volume's lock".to_owned())
         } else if !self.postgres.is_gone() {

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::peers::{Channel, ChannelOptions, Notes};
+use agent::peers::{Channel, ChannelOptions, MemberNotes};
 use ha::{
     Announcement, Boot, Condition, Epoch, HistoryEntry, Incarnation, Kept, Lsn, MemberId, MemberName,
     Timeline,
@@ -17,7 +17,7 @@ use pki::{Authority, IssuedCertificate, Leaf};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use wire::{Answer, AskError, MemberClient, Question};
+use wire::{AskError, LostRecordReply, MemberClient, Question};
 
 struct PeerCluster {
     authority: Authority,
@@ -161,13 +161,13 @@ async fn notes_reach_the_peers_and_can_be_withdrawn() {
     let cluster = PeerCluster::new();
     let (zero, one) = cluster.pair();
     let kept = api::KeptWal { path: "/data/diverged/1".into(), bytes: 16_777_216 };
-    one.note(Notes { diverged_wal: vec![kept.clone()], ..Notes::default() });
+    one.note(MemberNotes { diverged_wal: vec![kept.clone()], ..MemberNotes::default() });
     let seen = |channel: &Channel| {
         channel.notes().get(&name(1)).map(|notes| notes.diverged_wal.clone()).unwrap_or_default()
     };
     eventually("the note is there", || seen(&zero) == [kept.clone()]).await;
     assert!(hears(&zero, 1, |peer| peer.announcement.boot == Boot(2)), "beside the announcement");
-    one.note(Notes::default());
+    one.note(MemberNotes::default());
     eventually("the note is gone", || seen(&zero).is_empty()).await;
 }
 
@@ -230,7 +230,7 @@ fn client(trusted: &Authority, certificate: &IssuedCertificate) -> MemberClient 
 async fn ask(cluster: &PeerCluster, client: &MemberClient, ordinal: u8) -> Result<Option<Kept>, AskError> {
     let host = api::names::member_host("pg", "shop", &name(ordinal).0);
     let at = SocketAddr::new(address(ordinal), cluster.port);
-    client.ask(&host, at, Question::LostRecord).await.map(|Answer { kept }| kept)
+    client.ask(&host, at, Question::LostRecord).await.map(|LostRecordReply { kept }| kept)
 }
 
 fn kept(ordinal: u8) -> Kept {

@@ -68,11 +68,6 @@ pub fn read_service(cluster: &str) -> String {
     format!("{cluster}-pgread")
 }
 
-/// The EndpointSlice of a Service for one IP family; `family` is `IPv4` or `IPv6` (K2).
-pub fn endpoint_slice(service: &str, family: &str) -> String {
-    format!("{service}-{}", family.to_ascii_lowercase())
-}
-
 /// The Lease that carries the record.
 pub fn lease(cluster: &str) -> String {
     cluster.to_owned()
@@ -205,7 +200,7 @@ mod tests {
         for name in [
             data_claim(&pod),
             headless_service(&cluster),
-            endpoint_slice(&write_service(&cluster), "IPv4"),
+            format!("{}-ipv4", write_service(&cluster)),
             settings(&cluster),
             superuser_secret(&cluster),
             server_secret(&cluster),

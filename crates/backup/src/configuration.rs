@@ -20,7 +20,7 @@ const ALL_BACKUPS: u32 = 9_999_999;
 
 /// The location of one cluster's backups and WAL archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Repository {
+pub struct RepositoryConfig {
     pub store: Store,
     /// The absolute path within the store. No other cluster may use the same path.
     pub path: String,
@@ -99,12 +99,12 @@ pub struct Server {
 /// Returns the file's content. `authorities` is the CA file for verifying the store's certificate. `state` is
 /// a directory for lock files and key files.
 pub(crate) fn render(
-    repository: &Repository,
+    repository: &RepositoryConfig,
     server: &Server,
     authorities: &Path,
     state: &Path,
 ) -> Result<String, Error> {
-    let Repository { store, path, passphrase, authority: _ } = repository;
+    let RepositoryConfig { store, path, passphrase, authority: _ } = repository;
     let path_of = |path: &Path| path.to_string_lossy().into_owned();
     let mut out = IniFile("[global]\n".to_owned());
     render_store(&mut out, store, state)?;
@@ -220,7 +220,7 @@ impl IniFile {
 mod tests {
     use super::*;
 
-    fn repository(bucket: &str) -> Repository {
+    fn repository(bucket: &str) -> RepositoryConfig {
         let store = Store::S3(S3 {
             bucket: bucket.to_owned(),
             endpoint: "s3.example".to_owned(),
@@ -229,7 +229,12 @@ mod tests {
             key: Secret::new("key"),
             key_secret: Secret::new("geheim"),
         });
-        Repository { store, path: "/a/b".to_owned(), passphrase: Secret::new("losung"), authority: None }
+        RepositoryConfig {
+            store,
+            path: "/a/b".to_owned(),
+            passphrase: Secret::new("losung"),
+            authority: None,
+        }
     }
 
     fn rendered(bucket: &str) -> Result<String, Error> {

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::error_text::summarise;
-use crate::repository::Kind;
+use crate::repository::BackupKind;
 
 /// The backups and archived WAL of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Info {
     /// The archived WAL: one range for each PostgreSQL version, oldest first.
     #[serde(default)]
-    pub archive: Vec<Archive>,
+    pub archive: Vec<ArchiveInfo>,
     /// The backups, oldest first.
     #[serde(default)]
-    pub backup: Vec<Backup>,
+    pub backup: Vec<BackupInfo>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Archive {
+pub struct ArchiveInfo {
     /// The file name of the first segment, or `None` while nothing is archived.
     pub min: Option<String>,
     /// File name of the last segment.
@@ -27,11 +27,11 @@ pub struct Archive {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Backup {
+pub struct BackupInfo {
     /// The backup's name, such as `20261224-150150F`.
     pub label: String,
     #[serde(rename = "type")]
-    pub kind: Kind,
+    pub kind: BackupKind,
     /// The minimum range of WAL segments that a restore needs.
     pub archive: Range,
     pub timestamp: Timestamps,
@@ -42,7 +42,7 @@ pub struct Backup {
     pub error: Option<bool>,
     pub info: Sizes,
     /// The pgBackRest version that made the backup.
-    pub backrest: Version,
+    pub backrest: PgBackRestVersion,
     /// The annotations that were passed to [`crate::PgBackRest::back_up`].
     #[serde(default)]
     pub annotation: Option<BTreeMap<String, String>>,
@@ -85,7 +85,7 @@ pub struct Stored {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Version {
+pub struct PgBackRestVersion {
     /// Such as `2.60.0`.
     pub version: String,
 }
@@ -161,7 +161,7 @@ impl InfoOutput {
 
 impl Info {
     /// The last backup that a cluster can be restored from.
-    pub fn last_backup(&self) -> Option<&Backup> {
+    pub fn last_backup(&self) -> Option<&BackupInfo> {
         self.backup.last()
     }
 
@@ -214,7 +214,7 @@ mod tests {
             "timestamp":{"start":1798124510,"stop":1798124513},"type":"full"}],"cipher":"aes-256-cbc","name":"postgres"}]"#;
         let info = parse(answer);
         let last = info.last_backup().unwrap();
-        assert_eq!((last.label.as_str(), last.kind), ("20261224-150150F", Kind::Full));
+        assert_eq!((last.label.as_str(), last.kind), ("20261224-150150F", BackupKind::Full));
         assert_eq!(last.archive.start.as_deref(), Some("000000010000000000000003"));
         assert_eq!(last.info.repository.delta, 2_846_480);
         assert_eq!((last.info.size, last.timestamp.stop), (23_000_810, 1_798_124_513));

@@ -10,7 +10,7 @@ use std::process::{ExitStatus, Stdio};
 use tokio::process::Command;
 
 use crate::error::Error;
-use crate::remote::Identity;
+use crate::remote::RemoteIdentity;
 
 const PROGRAM: &str = "pgbackrest";
 const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";
@@ -40,7 +40,7 @@ impl Installation {
         &self,
         directory: &Path,
         address: SocketAddr,
-        identity: &Identity,
+        identity: &RemoteIdentity,
         client: &str,
     ) -> Result<ExitStatus, Error> {
         let options = identity.server_options(directory, address, client)?;

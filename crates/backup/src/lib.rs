@@ -15,11 +15,13 @@ mod remote;
 mod repository;
 mod retention;
 
-pub use configuration::{Azure, AzureKey, Gcs, Repository, S3, Server, Store};
+pub use configuration::{Azure, AzureKey, Gcs, RepositoryConfig, S3, Server, Store};
 pub use error::Error;
-pub use info::{Archive, Backup, Info, LsnRange, Range, Sizes, Stored, Timestamps, Version};
+pub use info::{
+    ArchiveInfo, BackupInfo, Info, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps,
+};
 pub use installation::Installation;
 pub use private_files::Secret;
-pub use remote::{Identity, Remote};
-pub use repository::{Kind, PgBackRest};
-pub use retention::Retention;
+pub use remote::{Remote, RemoteIdentity};
+pub use repository::{BackupKind, PgBackRest};
+pub use retention::RetentionPolicy;

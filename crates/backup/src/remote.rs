@@ -8,7 +8,7 @@ use crate::private_files::{Secret, write_private};
 
 /// The certificate that both ends present, its key, and the authority that both trust. All are PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct RemoteIdentity {
     pub certificate: String,
     pub key: Secret,
     pub authority: String,
@@ -21,13 +21,13 @@ pub struct Remote {
     pub host: String,
     pub port: u16,
     /// The client's certificate.
-    pub identity: Identity,
+    pub identity: RemoteIdentity,
 }
 
 /// Options of pgBackRest, as names and values.
 pub(crate) type Options = Vec<(String, String)>;
 
-impl Identity {
+impl RemoteIdentity {
     /// Writes the certificates and the key to files, and returns the options that name these files.
     fn install(&self, directory: &Path, prefix: &str) -> Result<Options, Error> {
         let files = [("ca", &self.authority), ("cert", &self.certificate), ("key", &self.key.0)];

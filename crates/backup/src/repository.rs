@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
-use crate::configuration::{GCS_KEY_FILE, Repository, STANZA, Server, Store, render};
+use crate::configuration::{GCS_KEY_FILE, RepositoryConfig, STANZA, Server, Store, render};
 use crate::error::Error;
 use crate::error_text::summarise;
 use crate::info::{Info, InfoOutput};
@@ -40,7 +40,7 @@ fn data_option(data: &Path) -> OsString {
 
 /// How much a backup copies. The order matters: a backup also satisfies a schedule for any later variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub enum Kind {
+pub enum BackupKind {
     /// All files.
     #[serde(rename = "full")]
     Full,
@@ -68,7 +68,7 @@ impl PgBackRest {
     pub fn configure(
         installation: &Installation,
         directory: &Path,
-        repository: &Repository,
+        repository: &RepositoryConfig,
         server: &Server,
     ) -> Result<Self, Error> {
         if let Store::Gcs(gcs) = &repository.store {
@@ -124,11 +124,11 @@ impl PgBackRest {
 
     /// Backs up the running server, whose WAL must be archived meanwhile. The annotations are stored with the
     /// backup. After a failure, the next attempt reuses the files that were already copied.
-    pub async fn back_up(&self, kind: Kind, annotations: &[(&str, &str)]) -> Result<(), Error> {
+    pub async fn back_up(&self, kind: BackupKind, annotations: &[(&str, &str)]) -> Result<(), Error> {
         let kind = match kind {
-            Kind::Full => "--type=full",
-            Kind::Differential => "--type=diff",
-            Kind::Incremental => "--type=incr",
+            BackupKind::Full => "--type=full",
+            BackupKind::Differential => "--type=diff",
+            BackupKind::Incremental => "--type=incr",
         };
         // Without `no-expire-auto`, a backup fails when an old one cannot be removed.
         let mut arguments = vec![kind.into(), "--no-expire-auto".into()];

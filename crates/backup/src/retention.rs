@@ -1,22 +1,22 @@
 //! Finds expired backups. pgBackRest supports only one retention rule at a time, whereas here either of two
 //! rules can keep a backup.
 
-use crate::info::{Backup, Info};
-use crate::repository::Kind;
+use crate::info::{BackupInfo, Info};
+use crate::repository::BackupKind;
 
 /// In seconds.
 const DAY: i64 = 24 * 3600;
 
 /// How long backups are kept. The last full backup is always kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Retention {
+pub struct RetentionPolicy {
     /// Keep this many full backups, and the backups that depend on them.
     pub full: u32,
     /// Keep the backups needed to restore to any moment within this many days.
     pub days: u32,
 }
 
-impl Retention {
+impl RetentionPolicy {
     /// The names of the full backups that no rule keeps, oldest first. A damaged backup expires like any
     /// other, but never counts toward a rule. `now` is in seconds since 1970.
     pub fn expired<'a>(&self, info: &'a Info, now: i64) -> Vec<&'a str> {
@@ -38,21 +38,21 @@ impl Retention {
 }
 
 impl Info {
-    pub fn full_backups(&self) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.backup.iter().filter(|backup| backup.kind == Kind::Full)
+    pub fn full_backups(&self) -> impl DoubleEndedIterator<Item = &BackupInfo> {
+        self.backup.iter().filter(|backup| backup.kind == BackupKind::Full)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LsnRange, Range, Sizes, Stored, Timestamps, Version};
+    use crate::{LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps};
 
     const NOW: i64 = 100 * DAY;
 
     /// Builds full backups from (age in days, damaged). An incremental backup follows each.
     fn repository(full: &[(i64, bool)]) -> Info {
-        let backup = |kind: Kind, age: i64, damaged: bool| Backup {
+        let backup = |kind: BackupKind, age: i64, damaged: bool| BackupInfo {
             label: format!("{age}{kind:?}"),
             kind,
             archive: Range::default(),
@@ -60,18 +60,18 @@ mod tests {
             lsn: LsnRange { start: "0/1".to_owned(), stop: "0/2".to_owned() },
             error: Some(damaged),
             info: Sizes { size: 1, repository: Stored { delta: 1 } },
-            backrest: Version { version: "2.60.0".to_owned() },
+            backrest: PgBackRestVersion { version: "2.60.0".to_owned() },
             annotation: None,
         };
         let both = |&(age, damaged): &(i64, bool)| {
-            [backup(Kind::Full, age, damaged), backup(Kind::Incremental, age, false)]
+            [backup(BackupKind::Full, age, damaged), backup(BackupKind::Incremental, age, false)]
         };
         Info { archive: Vec::new(), backup: full.iter().flat_map(both).collect() }
     }
 
     fn expired(full: u32, days: u32, ages: &[(i64, bool)]) -> Vec<i64> {
         let info = repository(ages);
-        let expired = Retention { full, days }.expired(&info, NOW);
+        let expired = RetentionPolicy { full, days }.expired(&info, NOW);
         expired.iter().map(|label| label.trim_end_matches("Full").parse().unwrap()).collect()
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use backup::{Error, Installation, Kind, PgBackRest, Repository, S3, Secret, Server, Store};
+use backup::{BackupKind, Error, Installation, PgBackRest, RepositoryConfig, S3, Secret, Server, Store};
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,7 +88,7 @@ impl BackupFixture {
         self.directory.path().join(name)
     }
 
-    fn repository(&self, secret: &str) -> Repository {
+    fn repository(&self, secret: &str) -> RepositoryConfig {
         let store = Store::S3(S3 {
             bucket: "backups".to_owned(),
             endpoint: self.endpoint.clone(),
@@ -97,7 +97,7 @@ impl BackupFixture {
             key: Secret::new("key"),
             key_secret: Secret::new(secret),
         });
-        Repository {
+        RepositoryConfig {
             store,
             path: "/here/uid".to_owned(),
             passphrase: Secret::new(SECRETS[1]),
@@ -106,7 +106,7 @@ impl BackupFixture {
     }
 
     /// pgBackRest for the database in this directory.
-    fn configure(&self, database: &str, repository: &Repository) -> PgBackRest {
+    fn configure(&self, database: &str, repository: &RepositoryConfig) -> PgBackRest {
         let server = Server {
             standby: None,
             data: self.path(database),
@@ -214,13 +214,13 @@ async fn what_was_archived_and_backed_up_is_restored() {
         let end = Arc::clone(&end);
         move || watch_processes(&end)
     });
-    repository.back_up(Kind::Full, &[]).await.unwrap();
+    repository.back_up(BackupKind::Full, &[]).await.unwrap();
     fixture.query("INSERT INTO t VALUES (2)");
-    repository.back_up(Kind::Incremental, &[]).await.unwrap();
+    repository.back_up(BackupKind::Incremental, &[]).await.unwrap();
     end.store(true, Ordering::Relaxed);
     assert_eq!(watching.join().unwrap(), Vec::<String>::new(), "secrets are shown");
     let info = repository.info().await.unwrap();
-    assert_eq!(kinds(&info), [Kind::Full, Kind::Incremental]);
+    assert_eq!(kinds(&info), [BackupKind::Full, BackupKind::Incremental]);
     assert_eq!(info.newest_timeline(), Some(1));
 
     fixture.query("INSERT INTO t VALUES (3)");
@@ -270,7 +270,7 @@ async fn check_damage_is_noticed(fixture: &BackupFixture, full: &str) {
     assert!(message.contains("is damaged"), "{message}");
 }
 
-fn kinds(info: &backup::Info) -> Vec<Kind> {
+fn kinds(info: &backup::Info) -> Vec<BackupKind> {
     info.backup.iter().map(|backup| backup.kind).collect()
 }
 
@@ -283,7 +283,13 @@ async fn expiring_a_backup_removes_its_dependents_and_its_wal() {
     repository.create_stanza().await.unwrap();
     let running = fixture.serve_archiving("one");
     let mut names = Vec::new();
-    for kind in [Kind::Full, Kind::Differential, Kind::Incremental, Kind::Full, Kind::Incremental] {
+    for kind in [
+        BackupKind::Full,
+        BackupKind::Differential,
+        BackupKind::Incremental,
+        BackupKind::Full,
+        BackupKind::Incremental,
+    ] {
         fixture.query("SELECT pg_switch_wal()");
         repository.back_up(kind, &[("request", "some uid")]).await.unwrap();
         let last = repository.info().await.unwrap().backup.pop().unwrap();
@@ -294,11 +300,11 @@ async fn expiring_a_backup_removes_its_dependents_and_its_wal() {
     assert_eq!(repository.progress().await.unwrap(), None);
     let info = repository.info().await.unwrap();
     let now = info.backup.last().unwrap().timestamp.stop;
-    let retention = backup::Retention { full: 1, days: 0 };
+    let retention = backup::RetentionPolicy { full: 1, days: 0 };
     assert_eq!(retention.expired(&info, now), [&names[0]]);
     repository.expire(&names[0], 1).await.unwrap();
     let info = repository.info().await.unwrap();
-    assert_eq!(kinds(&info), [Kind::Full, Kind::Incremental]);
+    assert_eq!(kinds(&info), [BackupKind::Full, BackupKind::Incremental]);
     assert_eq!(info.archive[0].min, info.backup[0].archive.start, "older segments are removed");
     assert_eq!(retention.expired(&info, now), [""; 0]);
     let refused = repository.expire(&names[3], 1).await.unwrap_err().to_string();
@@ -326,12 +332,12 @@ async fn each_mistake_names_the_field_to_correct() {
     let right = fixture.repository(SECRETS[0]);
     fixture.configure("one", &right).create_stanza().await.unwrap();
     let Store::S3(s3) = &right.store else { panic!("the tests use S3") };
-    let with = |s3| Repository { store: Store::S3(s3), ..right.clone() };
+    let with = |s3| RepositoryConfig { store: Store::S3(s3), ..right.clone() };
     for (wrong, advice) in [
         (fixture.repository("wrong"), "credentialsSecret"),
         (with(S3 { bucket: "typo".to_owned(), ..s3.clone() }), "create the bucket"),
         (with(S3 { region: "eu-west-1".to_owned(), ..s3.clone() }), "set region"),
-        (Repository { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
+        (RepositoryConfig { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
     ] {
         let repository = fixture.configure("one", &wrong);
         // The first command of a leader is `stanza-create`, and that of a restore is `info`.

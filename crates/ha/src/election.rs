@@ -19,7 +19,7 @@ mod record;
 mod times;
 
 pub use candidate::{Candidate, NotInOffice, Seen};
-pub use record::{Answer, Candidacy, Content, Next, Record, Request};
+pub use record::{Candidacy, Content, ElectionAnswer, ElectionRecord, Next, Request};
 pub use times::{CLOCK_RATE_PERMILLE, InvalidTimes, Times};
 
 #[cfg(test)]

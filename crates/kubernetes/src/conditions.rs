@@ -9,7 +9,7 @@ const MAX_MESSAGE_BYTES: usize = 32_768;
 
 /// A condition without `lastTransitionTime`, which [`merge`] fills in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedCondition {
     pub type_: String,
     /// `None` means `Unknown`.
     pub status: Option<bool>,
@@ -17,7 +17,7 @@ pub struct Wanted {
     pub message: String,
 }
 
-impl Wanted {
+impl WantedCondition {
     pub fn new(
         type_: impl Into<String>,
         status: bool,
@@ -36,7 +36,7 @@ impl Wanted {
 /// is the same; otherwise it gets `now`.
 pub fn merge(
     current: &[Condition],
-    wanted: Vec<Wanted>,
+    wanted: Vec<WantedCondition>,
     generation: Option<i64>,
     now: Timestamp,
 ) -> Vec<Condition> {
@@ -69,16 +69,18 @@ pub fn merge(
 
 #[cfg(test)]
 mod tests {
-    use super::{Wanted, merge};
+    use super::{WantedCondition, merge};
 
     #[test]
     fn the_time_changes_with_the_status_only() {
         let at = |second| jiff::Timestamp::from_second(second).unwrap();
-        let first = merge(&[], vec![Wanted::new("Ready", false, "Cloning", "1 of 3")], Some(1), at(10));
-        let second = merge(&first, vec![Wanted::new("Ready", false, "Cloning", "2 of 3")], Some(2), at(20));
+        let first =
+            merge(&[], vec![WantedCondition::new("Ready", false, "Cloning", "1 of 3")], Some(1), at(10));
+        let second =
+            merge(&first, vec![WantedCondition::new("Ready", false, "Cloning", "2 of 3")], Some(2), at(20));
         assert_eq!(second[0].last_transition_time.0, at(10));
         assert_eq!((second[0].message.as_str(), second[0].observed_generation), ("2 of 3", Some(2)));
-        let third = merge(&second, vec![Wanted::unknown("Ready", "", "")], Some(2), at(30));
+        let third = merge(&second, vec![WantedCondition::unknown("Ready", "", "")], Some(2), at(30));
         assert_eq!(third[0].last_transition_time.0, at(30));
         assert_eq!((second[0].status.as_str(), third[0].status.as_str()), ("False", "Unknown"));
         assert_eq!(third[0].reason, "Unspecified");

@@ -59,7 +59,7 @@ impl IpFamily {
 
 /// Everything about the slices of one Service except their endpoints.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Route {
+pub struct SliceRoute {
     pub namespace: String,
     pub service: String,
     /// The *name* of the Service's port, which kube-proxy matches (K2).
@@ -71,7 +71,7 @@ pub struct Route {
     pub labels: BTreeMap<String, String>,
 }
 
-impl Route {
+impl SliceRoute {
     pub fn slice_name(&self, family: IpFamily) -> String {
         slice_name(&self.service, family)
     }
@@ -84,7 +84,7 @@ pub fn slice_name(service: &str, family: IpFamily) -> String {
 
 /// A pod that a Service routes to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
+pub struct EndpointTarget {
     pub pod: String,
     pub uid: String,
     /// Addresses of any family.
@@ -162,7 +162,7 @@ impl Slices {
     }
 
     /// Reads the newest version of a slice; `None` if there is none.
-    pub async fn read(&self, route: &Route, family: IpFamily) -> Result<Option<SliceState>, CallError> {
+    pub async fn read(&self, route: &SliceRoute, family: IpFamily) -> Result<Option<SliceState>, CallError> {
         let name = route.slice_name(family);
         let read = self.calls.get::<EndpointSlice>(&route.namespace, &name).await?;
         Ok(read.map(SliceState::of))
@@ -170,7 +170,7 @@ impl Slices {
 
     /// Creates a slice without endpoints if none exists, and returns whether it did. Only the operator can do
     /// this, because the agents' Role is limited to named, existing objects.
-    pub async fn create_missing(&self, route: &Route, family: IpFamily) -> Result<bool, CallError> {
+    pub async fn create_missing(&self, route: &SliceRoute, family: IpFamily) -> Result<bool, CallError> {
         if self.read(route, family).await?.is_some() {
             return Ok(false);
         }
@@ -186,11 +186,11 @@ impl Slices {
     /// slice is unknown.
     pub async fn publish(
         &self,
-        route: &Route,
+        route: &SliceRoute,
         family: IpFamily,
         epoch: Epoch,
         boot: Boot,
-        targets: &[Target],
+        targets: &[EndpointTarget],
     ) -> Result<Published, CallError> {
         let wanted = build_slice(route, family, Some(epoch), Some(boot), targets);
         self.write(route, family, wanted, epoch, true, None).await
@@ -201,11 +201,11 @@ impl Slices {
     pub async fn publish_over(
         &self,
         seen: SliceState,
-        route: &Route,
+        route: &SliceRoute,
         family: IpFamily,
         epoch: Epoch,
         boot: Boot,
-        targets: &[Target],
+        targets: &[EndpointTarget],
     ) -> Result<Published, CallError> {
         let wanted = build_slice(route, family, Some(epoch), Some(boot), targets);
         self.write(route, family, wanted, epoch, true, Some(seen)).await
@@ -215,7 +215,7 @@ impl Slices {
     /// when its pod terminates or when it may no longer lead (K3).
     pub async fn retract(
         &self,
-        route: &Route,
+        route: &SliceRoute,
         family: IpFamily,
         epoch: Epoch,
         boot: Boot,
@@ -227,7 +227,12 @@ impl Slices {
     /// Removes all endpoints but keeps the epoch. Returns false and writes nothing if the slice has changed
     /// since `seen` was read. The operator calls this when the pod no longer exists or has another address
     /// (K3).
-    pub async fn empty(&self, route: &Route, family: IpFamily, seen: &SliceState) -> Result<bool, CallError> {
+    pub async fn empty(
+        &self,
+        route: &SliceRoute,
+        family: IpFamily,
+        seen: &SliceState,
+    ) -> Result<bool, CallError> {
         if seen.is_empty() {
             return Ok(true);
         }
@@ -243,7 +248,7 @@ impl Slices {
 
     async fn write(
         &self,
-        route: &Route,
+        route: &SliceRoute,
         family: IpFamily,
         wanted: EndpointSlice,
         epoch: Epoch,
@@ -311,11 +316,11 @@ impl Slices {
 }
 
 fn build_slice(
-    route: &Route,
+    route: &SliceRoute,
     family: IpFamily,
     epoch: Option<Epoch>,
     boot: Option<Boot>,
-    targets: &[Target],
+    targets: &[EndpointTarget],
 ) -> EndpointSlice {
     let mut labels = route.labels.clone();
     labels.insert(SERVICE_LABEL.to_owned(), route.service.clone());
@@ -346,7 +351,7 @@ fn build_slice(
     }
 }
 
-fn endpoint(route: &Route, family: IpFamily, target: &Target) -> Option<Endpoint> {
+fn endpoint(route: &SliceRoute, family: IpFamily, target: &EndpointTarget) -> Option<Endpoint> {
     let address = target.addresses.iter().find(|address| IpFamily::of(address) == family)?;
     Some(Endpoint {
         addresses: vec![address.to_string()],

@@ -14,14 +14,14 @@ pub const ROLE_LABEL: &str = "role";
 
 /// The value of [`ROLE_LABEL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Role {
+pub enum RoleLabel {
     /// The primary.
     Master,
     /// A standby.
     Replica,
 }
 
-impl Role {
+impl RoleLabel {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Master => "master",
@@ -51,9 +51,9 @@ pub async fn set_role(
     namespace: &str,
     name: &str,
     uid: &str,
-    role: Option<Role>,
+    role: Option<RoleLabel>,
 ) -> Result<Labelled, CallError> {
-    let labels = json!({ROLE_LABEL: role.map(Role::as_str)});
+    let labels = json!({ROLE_LABEL: role.map(RoleLabel::as_str)});
     label(calls, FieldManager::AGENT, (namespace, name, uid), &labels).await
 }
 
@@ -81,7 +81,7 @@ pub(crate) async fn label(
 
 #[cfg(test)]
 mod tests {
-    use super::{Labelled, Role, set_role};
+    use super::{Labelled, RoleLabel, set_role};
     use crate::mock::{MockResponse, mock_calls};
     use serde_json::json;
 
@@ -96,7 +96,7 @@ mod tests {
             Some("new") => MockResponse::Json(200, patched.clone()),
             _ => MockResponse::Json(422, other_uid.clone()),
         });
-        let old = set_role(&calls, "shop", "pg-0", "old", Some(Role::Master)).await.unwrap();
+        let old = set_role(&calls, "shop", "pg-0", "old", Some(RoleLabel::Master)).await.unwrap();
         assert_eq!(old, Labelled::OtherPod);
         assert_eq!(set_role(&calls, "shop", "pg-0", "new", None).await.unwrap(), Labelled::Set);
         let request = log.lock().unwrap().pop().unwrap();
@@ -106,6 +106,6 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_by_policy_is_an_error() {
         let (calls, _) = mock_calls(|_| MockResponse::status(422, "denied by policy"));
-        assert!(set_role(&calls, "shop", "pg-0", "u", Some(Role::Master)).await.is_err());
+        assert!(set_role(&calls, "shop", "pg-0", "u", Some(RoleLabel::Master)).await.is_err());
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 use ha::{
     Instant,
-    election::{Answer, Candidacy, Candidate, Next, NotInOffice, Request},
+    election::{Candidacy, Candidate, ElectionAnswer, Next, NotInOffice, Request},
 };
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Client;
@@ -353,7 +353,7 @@ impl Election {
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));
                 match built {
                     Some(lease) => ("update", self.replace(&lease).await),
-                    None => ("update", Ok(Answer::Lost)),
+                    None => ("update", Ok(ElectionAnswer::Lost)),
                 }
             }
         };
@@ -367,12 +367,12 @@ impl Election {
         self.candidate.answered(request, started, answer, boottime());
     }
 
-    fn handle_error(&mut self, verb: &'static str, error: &CallError) -> Answer {
+    fn handle_error(&mut self, verb: &'static str, error: &CallError) -> ElectionAnswer {
         let class = error.class();
         let answer = match class {
-            ErrorClass::NotFound => Answer::Missing,
-            ErrorClass::Conflict | ErrorClass::AlreadyExists => return Answer::Lost,
-            _ => Answer::Unknown,
+            ErrorClass::NotFound => ElectionAnswer::Missing,
+            ErrorClass::Conflict | ErrorClass::AlreadyExists => return ElectionAnswer::Lost,
+            _ => ElectionAnswer::Unknown,
         };
         if class == ErrorClass::NotFound && verb != "create" {
             return answer;
@@ -385,16 +385,16 @@ impl Election {
         answer
     }
 
-    async fn read(&mut self) -> Result<Answer, CallError> {
+    async fn read(&mut self) -> Result<ElectionAnswer, CallError> {
         let Some(lease) = self.calls.get::<Lease>(&self.namespace, &self.name).await? else {
-            return Ok(Answer::Missing);
+            return Ok(ElectionAnswer::Missing);
         };
         let record = lease::read_record(&lease);
         self.lease = Some(lease);
-        Ok(Answer::Found(record))
+        Ok(ElectionAnswer::Found(record))
     }
 
-    async fn create(&mut self, lease: &Lease) -> Result<Answer, CallError> {
+    async fn create(&mut self, lease: &Lease) -> Result<ElectionAnswer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::ELECTION.post_params();
         let written = self.calls.send("create lease", api.create(&params, lease)).await?;
@@ -402,15 +402,15 @@ impl Election {
     }
 
     /// Replaces exactly the version on which the decision was made.
-    async fn replace(&mut self, lease: &Lease) -> Result<Answer, CallError> {
+    async fn replace(&mut self, lease: &Lease) -> Result<ElectionAnswer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::ELECTION.post_params();
         let written = self.calls.send("replace lease", api.replace(&self.name, &params, lease)).await?;
         Ok(self.accept_written(written))
     }
 
-    fn accept_written(&mut self, lease: Lease) -> Answer {
-        let answer = Answer::Written(lease::version(&lease));
+    fn accept_written(&mut self, lease: Lease) -> ElectionAnswer {
+        let answer = ElectionAnswer::Written(lease::version(&lease));
         self.lease = Some(lease);
         answer
     }

@@ -1,6 +1,6 @@
 //! The facts about a pod that the protocol needs: its identity, its addresses, and whether it is terminating.
 
-use crate::labels::{ROLE_LABEL, Role};
+use crate::labels::{ROLE_LABEL, RoleLabel};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ pub struct PodFacts {
     /// The condition `Ready`; `None` if it is missing.
     pub ready: Option<bool>,
     /// The role label; `None` for any value but `master` and `replica`.
-    pub role: Option<Role>,
+    pub role: Option<RoleLabel>,
 }
 
 impl PodFacts {
@@ -50,7 +50,7 @@ impl PodFacts {
             terminating: pod.metadata.deletion_timestamp.is_some(),
             finished: matches!(phase, Some("Succeeded" | "Failed")),
             ready,
-            role: pod.labels().get(ROLE_LABEL).and_then(|role| Role::parse(role)),
+            role: pod.labels().get(ROLE_LABEL).and_then(|role| RoleLabel::parse(role)),
         })
     }
 }
@@ -58,7 +58,7 @@ impl PodFacts {
 #[cfg(test)]
 mod tests {
     use super::PodFacts;
-    use crate::labels::Role;
+    use crate::labels::RoleLabel;
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
@@ -72,7 +72,10 @@ mod tests {
         }))
         .unwrap();
         let facts = PodFacts::of(&pod).unwrap();
-        assert_eq!((facts.role, facts.ready, facts.addresses.len()), (Some(Role::Master), Some(true), 2));
+        assert_eq!(
+            (facts.role, facts.ready, facts.addresses.len()),
+            (Some(RoleLabel::Master), Some(true), 2)
+        );
         assert!(!facts.terminating && !facts.finished);
     }
 }

@@ -1,7 +1,7 @@
 //! Reads and writes the record (leader, epoch and electorates), an annotation on the cluster's Lease (§2,
 //! K20).
 //!
-//! The record changes only by compare-and-swap. Each write takes the [`Snapshot`] on which the decision to
+//! The record changes only by compare-and-swap. Each write takes the [`RecordSnapshot`] on which the decision to
 //! write was based, and fails if the Lease has changed since. After a request without an answer, the caller
 //! must read the record to learn the outcome. Only the operator creates a record.
 
@@ -29,14 +29,14 @@ const DURATION_SECONDS: i32 = 30;
 
 /// One version of the record, and everything that a compare-and-swap on it needs.
 #[derive(Debug, Clone)]
-pub struct Snapshot {
+pub struct RecordSnapshot {
     record: Box<Record>,
     version: Version,
     lease_uid: String,
     lease: Arc<Lease>,
 }
 
-impl Snapshot {
+impl RecordSnapshot {
     pub fn record(&self) -> &Record {
         &self.record
     }
@@ -67,7 +67,7 @@ pub struct Placeholder {
 #[derive(Debug, Clone)]
 pub enum RecordRead {
     /// The record at the time of the read.
-    Known(Snapshot),
+    Known(RecordSnapshot),
     /// There is no Lease. A leader may still be running, so this means that the leader is unknown.
     Missing,
     /// As [`RecordRead::Missing`], but the operator has created a placeholder in order to restore the record.
@@ -122,7 +122,7 @@ impl RecordRead {
 #[derive(Debug, Clone)]
 pub enum Swapped {
     /// The record has the new content.
-    Won(Snapshot),
+    Won(RecordSnapshot),
     /// Another write came first. Contains the result of a read after the refused write.
     Lost(RecordRead),
     /// The API server refused the content as invalid (400, 422) and has written nothing.
@@ -139,7 +139,7 @@ pub enum Swapped {
 #[derive(Debug, Clone)]
 pub enum Created {
     /// The record was written.
-    Made(Snapshot),
+    Made(RecordSnapshot),
     /// A Lease already existed, with this content.
     Existed(RecordRead),
 }
@@ -272,7 +272,7 @@ impl RecordStore {
 
     /// Writes `record` if the Lease still has the version `on`. Adds the UID of the Lease to the record
     /// (K20).
-    pub async fn swap(&self, on: &Snapshot, record: &Record) -> Swapped {
+    pub async fn swap(&self, on: &RecordSnapshot, record: &Record) -> Swapped {
         let mut wanted = record.clone();
         wanted.lease_uid = Some(on.lease_uid.clone());
         self.replace(on, &wanted).await
@@ -281,7 +281,7 @@ impl RecordStore {
     /// Writes the same record with a newer `renewTime`. In asynchronous mode this renews the right to lead.
     /// In quorum mode it is only a sign of life, every 10 s. Like every write, it makes other swaps on `on`
     /// fail.
-    pub async fn renew(&self, on: &Snapshot) -> Swapped {
+    pub async fn renew(&self, on: &RecordSnapshot) -> Swapped {
         self.swap(on, &on.record).await
     }
 
@@ -296,7 +296,7 @@ impl RecordStore {
         }
     }
 
-    async fn replace(&self, on: &Snapshot, wanted: &Record) -> Swapped {
+    async fn replace(&self, on: &RecordSnapshot, wanted: &Record) -> Swapped {
         let mut metadata = on.lease.metadata.clone();
         metadata.managed_fields = None;
         let lease = match lease_with_record("swap record", metadata, wanted, Some(on)) {
@@ -351,7 +351,7 @@ fn lease_with_record(
     call: &'static str,
     mut metadata: ObjectMeta,
     record: &Record,
-    on: Option<&Snapshot>,
+    on: Option<&RecordSnapshot>,
 ) -> Result<Lease, CallError> {
     let text = serde_json::to_string(record)
         .map_err(|source| CallError::Api { call, source: Box::new(kube::Error::SerdeError(source)) })?;
@@ -374,7 +374,7 @@ fn lease_with_record(
     Ok(Lease { metadata, spec: Some(spec) })
 }
 
-fn parse_lease(lease: Lease) -> Result<Snapshot, Tampering> {
+fn parse_lease(lease: Lease) -> Result<RecordSnapshot, Tampering> {
     let metadata = &lease.metadata;
     let version = metadata.resource_version.clone().ok_or(Tampering::NoMetadata("resourceVersion"))?;
     let lease_uid = metadata.uid.clone().ok_or(Tampering::NoMetadata("uid"))?;
@@ -399,7 +399,12 @@ fn parse_lease(lease: Lease) -> Result<Snapshot, Tampering> {
         let (spec, record) = (found.to_string(), wanted.to_string());
         return Err(Tampering::Mirror { field: "leaseTransitions", spec, record });
     }
-    Ok(Snapshot { record: Box::new(record), version: Version(version), lease_uid, lease: Arc::new(lease) })
+    Ok(RecordSnapshot {
+        record: Box::new(record),
+        version: Version(version),
+        lease_uid,
+        lease: Arc::new(lease),
+    })
 }
 
 fn error_chain(error: &dyn Error) -> String {

@@ -109,13 +109,6 @@ impl<K: Object> Watch<K> {
     pub fn subscribe(&self) -> watch::Receiver<WatchState<K>> {
         self.seen.clone()
     }
-
-    /// Waits for the first complete list, for at most `bound`.
-    pub async fn wait_for_first_list(&self, bound: Duration) -> Option<WatchState<K>> {
-        let mut seen = self.seen.clone();
-        let known = tokio::time::timeout(bound, seen.wait_for(|seen| seen.objects.is_some())).await;
-        known.ok()?.ok().map(|seen| seen.clone())
-    }
 }
 
 async fn run_watch<K: Object>(
@@ -271,6 +264,7 @@ mod tests {
     use crate::mock::{MockRequest, MockResponse, api_server};
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::{Value, json};
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
     fn map(version: u32, value: &str) -> Value {
@@ -347,20 +341,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_expired_version_lists_again() {
-        let (client, _) = api_server(|request| {
-            if !is_watch(request) {
-                assert!(!request.query.contains("limit"));
-                return list(5, &[map(5, "new")]);
+        let has_expired = AtomicBool::new(false);
+        let (client, _) = api_server(move |request| {
+            if is_watch(request) {
+                has_expired.store(true, Ordering::Relaxed);
+                let expired = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure",
+                    "code": 410, "reason": "Expired", "message": "too old"});
+                return events(&[("ERROR", expired)]);
             }
-            events(&[(
-                "ERROR",
-                json!({"kind": "Status", "apiVersion": "v1", "status": "Failure",
-                "code": 410, "reason": "Expired", "message": "too old"}),
-            )])
+            assert!(!request.query.contains("limit"));
+            list(5, &[map(5, if has_expired.load(Ordering::Relaxed) { "new" } else { "old" })])
         });
         let selection = Selection::Labels("a=b".into());
         let watch = Watch::<ConfigMap>::start(client, "shop", selection, Duration::from_secs(5));
-        assert!(watch.wait_for_first_list(Duration::from_secs(5)).await.is_some());
         until(&watch, has_value("new")).await;
     }
 
@@ -368,7 +361,7 @@ mod tests {
     async fn silence_is_unknown() {
         let (client, _) = api_server(|_| MockResponse::Silence);
         let watch = Watch::<ConfigMap>::named(client, "shop", "pg");
-        assert!(watch.wait_for_first_list(Duration::from_secs(120)).await.is_none());
+        tokio::time::sleep(Duration::from_secs(120)).await;
         assert_eq!(watch.state().lookup("pg"), Lookup::Unknown);
         assert!(watch.state().problem.is_some());
     }

@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 use kubernetes::{
     CallError, Calls, FieldManager,
     delete::{Deleted, Deletion},
-    endpoint_slices::{IpFamily, Route, Slices},
+    endpoint_slices::{IpFamily, SliceRoute, Slices},
     record::{Created, RecordRead, RecordStore},
 };
 
@@ -247,7 +247,7 @@ async fn apply_route(
     applier: &Applier,
     cluster: &ValidatedCluster,
     service: &Service,
-    route: &Route,
+    route: &SliceRoute,
 ) -> Result<(Vec<String>, bool), ApplyError> {
     let calls = applier.calls();
     let service = applier.apply(cluster, service).await?;

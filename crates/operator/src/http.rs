@@ -18,7 +18,7 @@ use axum::{Router, extract::State, http::StatusCode, http::header, response::Int
 pub struct HttpState {
     /// Whether the API server was ever reached.
     pub ready: Arc<AtomicBool>,
-    pub metrics: Arc<telemetry::metrics::Metrics>,
+    pub metrics: Arc<telemetry::metrics::MetricsRegistry>,
 }
 
 /// The limit applies separately to idle connections and to connections with a request in progress.

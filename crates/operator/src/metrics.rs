@@ -4,7 +4,7 @@ use kubernetes::client::{ApiRequest, RequestObserver};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 
 #[derive(Clone, Debug, Default)]
-pub struct Metrics {
+pub struct ReconcileMetrics {
     reconciliations: Counter,
     failures: Family<Vec<(&'static str, &'static str)>, Counter>,
     leading: Gauge,
@@ -13,8 +13,8 @@ pub struct Metrics {
     restore_drills: Family<Vec<(&'static str, &'static str)>, Counter>,
 }
 
-impl Metrics {
-    pub fn register(&self, metrics: &mut telemetry::metrics::Metrics) {
+impl ReconcileMetrics {
+    pub fn register(&self, metrics: &mut telemetry::metrics::MetricsRegistry) {
         let registry = metrics.registry_mut();
         registry.register("operator_reconciliations", "reconciliations begun", self.reconciliations.clone());
         registry.register("operator_failures", "reconciliations failed, by kind", self.failures.clone());
@@ -49,7 +49,7 @@ impl Metrics {
     }
 }
 
-impl RequestObserver for Metrics {
+impl RequestObserver for ReconcileMetrics {
     fn request_ended(&self, request: ApiRequest) {
         let status = request.status.map_or_else(|| "none".to_owned(), |status| status.to_string());
         let labels = vec![
@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn k11_requests_are_counted_by_what_they_asked() {
-        let (counted, mut registry) = (Metrics::default(), telemetry::metrics::Metrics::new("operator", "1"));
+        let (counted, mut registry) =
+            (ReconcileMetrics::default(), telemetry::metrics::MetricsRegistry::new("operator", "1"));
         counted.register(&mut registry);
         counted.request_ended(ApiRequest { verb: "patch", resource: "secrets", status: Some(200) });
         let text = registry.text().unwrap();

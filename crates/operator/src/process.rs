@@ -30,9 +30,9 @@ use crate::{
     config::{Defaults, RunArgs, find_cluster_domain},
     databases::{self, DatabasesContext},
     http,
-    metrics::Metrics,
+    metrics::ReconcileMetrics,
     namespace_deletion,
-    reconcile::{Context, ElectionPauses, handle_error, reconcile},
+    reconcile::{ElectionPauses, ReconcileContext, handle_error, reconcile},
     watches,
 };
 
@@ -60,13 +60,13 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         concurrency,
         ..
     } = args;
-    let metrics = Metrics::default();
+    let metrics = ReconcileMetrics::default();
     let clients =
         Clients::build(Origin::Infer, REQUEST_TIMEOUT).await.context("client for the API server")?;
     let clients = clients.with_observer(Origin::Infer, REQUEST_TIMEOUT, Arc::new(metrics.clone()));
     let calls = Calls::new(clients.calls.clone(), REQUEST_TIMEOUT);
 
-    let mut registry = telemetry::metrics::Metrics::new("operator", env!("CARGO_PKG_VERSION"));
+    let mut registry = telemetry::metrics::MetricsRegistry::new("operator", env!("CARGO_PKG_VERSION"));
     metrics.register(&mut registry);
     let ready = Arc::new(AtomicBool::new(false));
     let state = http::HttpState { ready: ready.clone(), metrics: Arc::new(registry) };
@@ -95,7 +95,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     let events = EventRecorder::new(calls.clone(), "matriarch-operator", &identity);
     let backups_context = Arc::new(BackupsContext::new(calls.clone(), events.clone(), metrics.clone()));
     let labels = pod_labels.into_iter().collect();
-    let context = Arc::new(Context {
+    let context = Arc::new(ReconcileContext {
         events,
         applier: Applier::new(calls),
         operator_pods: OperatorPods { namespace: clients.namespace.clone(), labels },
@@ -103,7 +103,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         metrics: metrics.clone(),
         backoff: Backoff::default(),
         election_pauses: ElectionPauses::default(),
-        turns: Semaphore::new(concurrency.into()),
+        reconcile_slots: Semaphore::new(concurrency.into()),
     });
     let scopes = watched_scopes(watch_namespaces);
     tracing::info!(?scopes, "working");
@@ -135,7 +135,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
         signal = &mut signal => {
             tracing::info!(signal, "stopping");
             stop.cancel();
-            context.turns.close();
+            context.reconcile_slots.close();
             // Reconciliations end before the leadership is released. Two leaders would do no harm, but they
             // would repeat each other's writes.
             let last_reconciliations = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {

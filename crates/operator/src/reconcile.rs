@@ -24,7 +24,7 @@ mod election_pause;
 mod error;
 
 use checks::{check_deletion, check_election, check_record};
-pub use context::Context;
+pub use context::ReconcileContext;
 pub use election_pause::ElectionPauses;
 pub use error::Error;
 
@@ -41,7 +41,7 @@ const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Moves the cluster one step closer to its spec.
-async fn reconcile_cluster(cluster: &PostgresCluster, context: &Context) -> Result<Action, Error> {
+async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext) -> Result<Action, Error> {
     if let Some(action) = check_deletion(cluster, context).await? {
         return Ok(action);
     }
@@ -96,7 +96,7 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
 /// The controller's entry point. Waits for a free slot, reads the cluster again and applies the timeout.
 pub async fn reconcile(
     object: Arc<DeserializeGuard<PostgresCluster>>,
-    context: Arc<Context>,
+    context: Arc<ReconcileContext>,
 ) -> Result<Action, Error> {
     context.metrics.count_reconciliation();
     let cached = object.0.as_ref().map_err(|invalid| Error::Unreadable(invalid.error.clone()))?;
@@ -113,7 +113,7 @@ pub async fn reconcile(
     {
         Box::pin(report_queued(context.calls(), &new)).await.map_err(Error::Status)?;
     }
-    let Ok(_permit) = context.turns.acquire().await else { return Ok(Action::await_change()) };
+    let Ok(_permit) = context.reconcile_slots.acquire().await else { return Ok(Action::await_change()) };
     let Some(cluster) = read().await? else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_cluster(&cluster, &context));
     let action = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation)
@@ -129,7 +129,7 @@ pub async fn reconcile(
 pub fn handle_error(
     object: Arc<DeserializeGuard<PostgresCluster>>,
     error: &Error,
-    context: Arc<Context>,
+    context: Arc<ReconcileContext>,
 ) -> Action {
     let metadata = object.0.as_ref().map_or_else(|invalid| &invalid.metadata, |cluster| &cluster.metadata);
     let (namespace, name) = (metadata.namespace.as_deref(), metadata.name.as_deref());

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use kubernetes::{
     CallError, Calls, FieldManager,
-    conditions::{Wanted, merge},
+    conditions::{WantedCondition, merge},
     events::EventRecorder,
 };
 
@@ -54,7 +54,7 @@ pub async fn report_status(
 /// at once, their first reconciliation may have to wait for a while.
 pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
     let message = "the operator is about to check the spec and create the cluster's objects";
-    let ready = Wanted::new(types::READY, false, reasons::INITIALISING, message);
+    let ready = WantedCondition::new(types::READY, false, reasons::INITIALISING, message);
     let status = PostgresClusterStatus {
         phase: Some(Phase::Initialising),
         conditions: merge(&[], vec![ready], cluster.metadata.generation, Timestamp::now()),

@@ -16,6 +16,8 @@ pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// must never change, because members of two versions connect to each other during an upgrade.
 pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
 
+/// The operator stores a digest of this type's `Debug` output, so renaming a variant or field would make it
+/// reissue every certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leaf {
     /// PostgreSQL's server certificate. It proves host names and cannot be used to log in.

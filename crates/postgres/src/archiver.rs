@@ -18,13 +18,13 @@ use crate::procfs;
 use crate::reload::{ReloadError, reload};
 use crate::server::signal;
 use crate::session::{Session, SqlError, column};
-use crate::settings::{Archive, Settings, SettingsError};
+use crate::settings::{ArchiveMode, ServerSettings, ServerSettingsError};
 
 /// Why archiving may still delay the stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiverError {
     #[error("cannot write the empty archive command")]
-    Settings(#[from] SettingsError),
+    Settings(#[from] ServerSettingsError),
     #[error("cannot make the server stop archiving")]
     Reload(#[from] ReloadError),
     #[error("cannot find the archiver")]
@@ -40,15 +40,15 @@ pub enum ArchiverError {
 pub async fn suspend(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), ArchiverError> {
-    if settings.protocol.archive == Archive::Off {
+    if settings.protocol.archive == ArchiveMode::Off {
         return Ok(());
     }
     let deadline = Deadline::after(timeout);
     let mut held = settings.clone();
-    held.protocol.archive = Archive::Held;
+    held.protocol.archive = ArchiveMode::Held;
     held.write_protocol(layout).await?;
     reload(layout, session, timeout).await?;
     // The archiver reloads later than the postmaster and may start the command again until then. So wait

@@ -21,7 +21,7 @@ pub struct ClientTls {
 
 /// A server to stream, clone or rewind from. It is always one member, never a Service (P20).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Upstream {
+pub struct UpstreamServer {
     /// The address to connect to, so that no DNS is needed (K5).
     pub address: IpAddr,
     /// The name that the server's certificate must have.
@@ -51,7 +51,7 @@ impl ConnectionPurpose {
     }
 }
 
-impl Upstream {
+impl UpstreamServer {
     /// The connection string with which the member `incarnation` connects to this server.
     ///
     /// The member logs in with its certificate, as its own role (`m_…`). A stream detects a lost server
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn k5_the_address_is_dialled_values_are_quoted_and_cloning_has_another_name() {
         let tls = ClientTls { certificate: "/a b/c".into(), key: "/k'".into(), authority: r"/x\y".into() };
-        let upstream = Upstream {
+        let upstream = UpstreamServer {
             address: "10.0.0.1".parse().unwrap(),
             server_name: "pg-0.pg-pods".into(),
             port: 5432,

@@ -16,14 +16,14 @@ use crate::procfs;
 use crate::reload::{ReloadError, reload};
 use crate::server::{postmaster_pid, signal};
 use crate::session::{Session, SqlError, column};
-use crate::settings::{GateState, Settings, SettingsError};
+use crate::settings::{GateState, ServerSettings, ServerSettingsError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum GateError {
     #[error("the settings ask for another position of the gate")]
     WrongState,
     #[error("cannot write the gate")]
-    Settings(#[from] SettingsError),
+    Settings(#[from] ServerSettingsError),
     #[error("cannot make the server use the gate")]
     Reload(#[from] ReloadError),
     #[error("cannot end client sessions")]
@@ -40,7 +40,7 @@ pub enum GateError {
 pub async fn close(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), GateError> {
     let deadline = write_closed_gate(layout, session, settings, timeout).await?;
@@ -53,7 +53,7 @@ pub async fn close(
 pub async fn keep_closed(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), GateError> {
     let deadline = write_closed_gate(layout, session, settings, timeout).await?;
@@ -68,7 +68,7 @@ pub async fn keep_closed(
 async fn write_closed_gate(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<Deadline, GateError> {
     if settings.hba.gate != GateState::Closed {
@@ -87,7 +87,7 @@ async fn write_closed_gate(
 pub async fn open(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), GateError> {
     if settings.hba.gate != GateState::Open {
@@ -102,7 +102,7 @@ pub async fn open(
 pub async fn admit_members(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), GateError> {
     if settings.write_hba(layout).await? {

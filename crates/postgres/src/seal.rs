@@ -29,7 +29,7 @@ use crate::reload;
 use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::server::{has_processed_requests, postmaster_pid, signal};
 use crate::session::{Session, SqlError, column, lsn_column};
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{ServerSettings, ServerSettingsError};
 use crate::stall::{Sample, StallDetector, poll_interval};
 
 /// How long a healthy server may take to react. If replay makes no progress for this long, client sessions
@@ -45,7 +45,7 @@ const BACKLOG_READ_PATIENCE: Duration = Duration::from_secs(120);
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
     #[error("cannot write the empty upstream")]
-    Settings(#[from] SettingsError),
+    Settings(#[from] ServerSettingsError),
     #[error("cannot seal")]
     Sql(#[from] SqlError),
     #[error("cannot list or signal the server's processes")]
@@ -71,10 +71,10 @@ pub enum SealError {
 pub async fn stop_receiving(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), SealError> {
-    let sealed = Settings { protocol: settings.protocol.sealed(), ..settings.clone() };
+    let sealed = ServerSettings { protocol: settings.protocol.sealed(), ..settings.clone() };
     let cluster_name = &sealed.protocol.cluster_name;
     let (written, recovers, found) = tokio::join!(
         sealed.write_protocol(layout),

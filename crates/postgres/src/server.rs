@@ -23,7 +23,7 @@ use crate::steps::{self, StepKind};
 pub use connection_probe::{
     ProbeResult, has_processed_requests, has_processed_signals, is_process_stopped, probe_connection,
 };
-pub use prober::{Observation, Primary, Prober, Standby};
+pub use prober::{Observation, ObservedPrimary, ObservedStandby, Prober};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartCommand {

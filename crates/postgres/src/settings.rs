@@ -23,7 +23,7 @@ pub(crate) use initdb_choices::keep as keep_initdb_choices;
 pub use hba::{
     GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, OS_USER, Reference, SUPERUSER,
 };
-pub use protocol::{Archive, Protocol, ServerTls, WalLevel, floors};
+pub use protocol::{ArchiveMode, Protocol, ServerTls, WalLevel, floors};
 pub use refused::{ParameterRefusal, refused};
 pub use standby_names::{NOBODY, UnknownNames, render_names};
 pub use user::{UserParameters, UserParametersError};
@@ -59,7 +59,7 @@ pub(crate) fn check_key(key: &str) -> Result<(), SettingError> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum SettingsError {
+pub enum ServerSettingsError {
     #[error("cannot render the settings")]
     Render(#[from] SettingError),
     #[error("cannot render the standby names")]
@@ -70,16 +70,16 @@ pub enum SettingsError {
 
 /// Everything that a server reads when it starts or reloads.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct ServerSettings {
     pub user: UserParameters,
     pub protocol: Protocol,
     pub hba: Hba,
 }
 
-impl Settings {
+impl ServerSettings {
     /// Writes the files that have changed. True if there were any. Call this before every reload, and before
     /// every start, because a rewind or a clone has copied the files of the upstream.
-    pub async fn write(&self, layout: &Layout) -> Result<bool, SettingsError> {
+    pub async fn write(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
         let files = [
@@ -93,15 +93,15 @@ impl Settings {
     }
 
     /// Writes only the protocol's parameters, for a running server. True if the file differed, because of a
-    /// new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because [`Settings::write`]
+    /// new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because [`ServerSettings::write`]
     /// writes it again before every start (decision 15).
-    pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, SettingsError> {
+    pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await
     }
 
-    /// Writes only `pg_hba.conf` and `pg_ident.conf`. Like [`Settings::write_protocol`], it does not flush.
-    pub async fn write_hba(&self, layout: &Layout) -> Result<bool, SettingsError> {
+    /// Writes only `pg_hba.conf` and `pg_ident.conf`. Like [`ServerSettings::write_protocol`], it does not flush.
+    pub async fn write_hba(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("pg_ident.conf", self.hba.render_ident()), ("pg_hba.conf", self.hba.render())];
         write_files(layout, files, durable::replace_if_changed).await
     }
@@ -111,7 +111,7 @@ async fn write_files(
     layout: &Layout,
     files: Vec<(&'static str, String)>,
     write: fn(&Path, &[u8], u32) -> Result<bool, DurableError>,
-) -> Result<bool, SettingsError> {
+) -> Result<bool, ServerSettingsError> {
     let data = layout.data();
     let changed = durable::run_file_work_in_order(&data.clone(), move || {
         let mut changed = false;

@@ -12,7 +12,7 @@ use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::reload::{ReloadError, reload};
 use crate::session::{Session, SqlError};
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{ServerSettings, ServerSettingsError};
 use crate::tablespaces;
 
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum FollowError {
     #[error("the settings name no upstream")]
     NoUpstream,
     #[error("cannot write the upstream")]
-    Settings(#[from] SettingsError),
+    Settings(#[from] ServerSettingsError),
     #[error("cannot make the server follow its upstream")]
     Reload(#[from] ReloadError),
     #[error("cannot resume replay")]
@@ -70,7 +70,7 @@ SELECT pg_wal_replay_resume()
 pub async fn follow_upstream(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     timeout: Duration,
 ) -> Result<(), FollowError> {
     if settings.protocol.upstream.is_none() {

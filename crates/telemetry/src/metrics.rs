@@ -9,16 +9,16 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// The `Content-Type` of [`Metrics::text`].
+/// The `Content-Type` of [`MetricsRegistry::text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The metrics of one process. They are all registered when the process starts.
 #[derive(Debug)]
-pub struct Metrics {
+pub struct MetricsRegistry {
     registry: Registry,
 }
 
-impl Metrics {
+impl MetricsRegistry {
     /// Creates a registry with only `matriarch_build_info{component, version}`.
     pub fn new(component: &'static str, version: &'static str) -> Self {
         let mut registry = Registry::with_prefix("matriarch");
@@ -45,11 +45,11 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
-    use super::Metrics;
+    use super::MetricsRegistry;
 
     #[test]
     fn the_text_carries_prefix_and_build() {
-        let mut metrics = Metrics::new("agent", "1.2.3");
+        let mut metrics = MetricsRegistry::new("agent", "1.2.3");
         let writes = prometheus_client::metrics::counter::Counter::<u64>::default();
         metrics.registry_mut().register("record_writes", "writes of the record", writes.clone());
         writes.inc();

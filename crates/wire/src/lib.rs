@@ -9,4 +9,4 @@ mod member_client;
 pub mod question;
 
 pub use member_client::{ANSWER_TIMEOUT, AskError, MemberClient, MemberClientError};
-pub use question::{Answer, Question};
+pub use question::{LostRecordReply, Question};

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::frame;
-use crate::question::{Answer, Question};
+use crate::question::{LostRecordReply, Question};
 
 /// The longest time from the start of the connection to the answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -71,7 +71,12 @@ impl MemberClient {
     ///
     /// # Errors
     /// The member did not answer. The caller can conclude nothing about the member's copy of the record.
-    pub async fn ask(&self, host: &str, at: SocketAddr, question: Question) -> Result<Answer, AskError> {
+    pub async fn ask(
+        &self,
+        host: &str,
+        at: SocketAddr,
+        question: Question,
+    ) -> Result<LostRecordReply, AskError> {
         timeout(ANSWER_TIMEOUT, self.connect_and_ask(host, at, question))
             .await
             .unwrap_or(Err(AskError::Timeout))
@@ -82,7 +87,7 @@ impl MemberClient {
         host: &str,
         at: SocketAddr,
         question: Question,
-    ) -> Result<Answer, AskError> {
+    ) -> Result<LostRecordReply, AskError> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other);
         let host = host.map_err(AskError::Handshake)?;
         let stream = TcpStream::connect(at).await.map_err(AskError::Connect)?;
@@ -96,7 +101,7 @@ impl MemberClient {
 async fn send_question(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     question: Question,
-) -> io::Result<Answer> {
+) -> io::Result<LostRecordReply> {
     stream.write_all(&frame::encode(&question)?).await?;
     stream.flush().await?;
     let mut buffer = Vec::new();

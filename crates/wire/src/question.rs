@@ -23,7 +23,7 @@ impl Question {
 /// The answer to [`Question::LostRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Answer {
+pub struct LostRecordReply {
     /// The member's copy of the record. `None` if the member cannot confirm that the record is lost: it still
     /// finds the record, is writing to it, or its main loop does not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,8 +48,8 @@ mod tests {
         for other in [&br#"{"member":{"name":"pg-0"}}"#[..], br#"{"question":"another"}"#, b"rubbish", b""] {
             assert_eq!(Question::from_frame(other), None);
         }
-        let nothing: Answer = serde_json::from_slice(br"{}").unwrap();
-        assert_eq!(nothing, Answer { kept: None });
+        let nothing: LostRecordReply = serde_json::from_slice(br"{}").unwrap();
+        assert_eq!(nothing, LostRecordReply { kept: None });
     }
 
     /// Uses the longest names that Kubernetes accepts, the largest numbers, and more members than a cluster
@@ -94,9 +94,9 @@ mod tests {
             older_life: false,
             sealed_below: None,
         };
-        let answer = Answer { kept: Some(kept) };
+        let answer = LostRecordReply { kept: Some(kept) };
         let frame = frame::encode(&answer).unwrap();
         assert!(frame.len() < frame::MAX_FRAME / 2, "{} bytes", frame.len());
-        assert_eq!(serde_json::from_slice::<Answer>(&frame[4..]).unwrap(), answer);
+        assert_eq!(serde_json::from_slice::<LostRecordReply>(&frame[4..]).unwrap(), answer);
     }
 }

@@ -6,7 +6,7 @@
 mod samples;
 
 use samples::{assert_kept, samples, text};
-use wire::{Answer, Question, frame};
+use wire::{LostRecordReply, Question, frame};
 
 /// Prefixes a message with its length: four bytes, big-endian.
 fn framed(message: &str) -> Vec<u8> {
@@ -37,6 +37,6 @@ fn released_questions_are_understood() {
 #[test]
 fn released_answers_are_understood() {
     for sample in samples("answers") {
-        assert_kept::<Answer>(&sample, &text(&sample));
+        assert_kept::<LostRecordReply>(&sample, &text(&sample));
     }
 }

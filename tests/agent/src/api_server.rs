@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 /// A handle to the server. It is cheap to clone, and the server runs until the runtime ends.
 #[derive(Clone)]
-pub struct ApiServer {
+pub struct FakeApiServer {
     pub at: SocketAddr,
     store: Arc<ObjectStore>,
 }
@@ -53,7 +53,7 @@ struct ParsedRequest<'a> {
     query: BTreeMap<String, String>,
 }
 
-impl ApiServer {
+impl FakeApiServer {
     pub async fn start(at: SocketAddr) -> Self {
         let listener = tokio::net::TcpListener::bind(at).await.unwrap();
         let store = Arc::new(ObjectStore {

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
 use crate::{steps, under_test};
 
-pub struct Member {
+pub struct LocalMember {
     pub name: String,
     pub address: Ipv4Addr,
     pub layout: Layout,
@@ -26,7 +26,7 @@ pub struct Member {
     supervisor: Mutex<Option<Child>>,
 }
 
-impl Member {
+impl LocalMember {
     /// Creates a member with an empty volume in the cluster's directory `root`.
     pub fn new(root: &Path, name: &str, address: Ipv4Addr, api: &str, binaries: &Path) -> Self {
         let directory = root.join(name);
@@ -168,7 +168,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for LocalMember {
     fn drop(&mut self) {
         self.kill();
     }

@@ -13,7 +13,7 @@ use kubernetes::record::RECORD_ANNOTATION;
 use pki::{Authority, Leaf};
 use serde_json::{Value, json};
 
-use crate::api_server::ApiServer;
+use crate::api_server::FakeApiServer;
 
 pub const CLUSTER: &str = "pg";
 pub const NAMESPACE: &str = "shop";
@@ -33,7 +33,7 @@ pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates the settings, certificates, passwords, pods, empty EndpointSlices, and the record of a new
 /// cluster.
-pub fn create_all(api: &ApiServer, major: u16, members: &BTreeMap<String, Ipv4Addr>) {
+pub fn create_all(api: &FakeApiServer, major: u16, members: &BTreeMap<String, Ipv4Addr>) {
     let spec = json!({"storage": {"size": "1Gi"}, "version": major});
     api.put(
         "postgresclusters",
@@ -70,7 +70,7 @@ pub fn create_all(api: &ApiServer, major: u16, members: &BTreeMap<String, Ipv4Ad
     put_settings(api, major, members, DEFAULT_SETTINGS);
 }
 
-fn put_pod(api: &ApiServer, name: &str, address: Ipv4Addr) {
+fn put_pod(api: &FakeApiServer, name: &str, address: Ipv4Addr) {
     api.put(
         "pods",
         json!({"apiVersion": "v1", "kind": "Pod",
@@ -82,7 +82,7 @@ fn put_pod(api: &ApiServer, name: &str, address: Ipv4Addr) {
 }
 
 /// Issues the server, client and peer certificates from a new authority.
-pub fn put_certificates(api: &ApiServer) {
+pub fn put_certificates(api: &FakeApiServer) {
     let now = Timestamp::now();
     let authority = Authority::create(CLUSTER, now).unwrap();
     let (write, read) = (names::write_service(CLUSTER), names::read_service(CLUSTER));
@@ -105,24 +105,24 @@ pub fn put_certificates(api: &ApiServer) {
 }
 
 /// Writes the Secret with the application's password.
-pub fn put_app_secret(api: &ApiServer, password: &str) {
+pub fn put_app_secret(api: &FakeApiServer, password: &str) {
     let app = [("user", "app"), ("password", password), ("dbname", "app")];
     put_secret(api, &names::app_secret(CLUSTER), &app);
 }
 
 /// Writes the Secret with the roles and databases that resources ask for.
-pub fn put_databases_secret(api: &ApiServer, wanted: &str) {
+pub fn put_databases_secret(api: &FakeApiServer, wanted: &str) {
     put_secret(api, &names::databases_secret(CLUSTER), &[(names::DATABASES_KEY, wanted)]);
 }
 
-pub fn put_secret(api: &ApiServer, name: &str, files: &[(&str, &str)]) {
+pub fn put_secret(api: &FakeApiServer, name: &str, files: &[(&str, &str)]) {
     let data: BTreeMap<&str, ByteString> =
         files.iter().map(|(key, text)| (*key, ByteString(text.as_bytes().to_vec()))).collect();
     let metadata = json!({"name": name, "namespace": NAMESPACE});
     api.put("secrets", json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
 }
 
-pub fn put_config_map(api: &ApiServer, name: &str, data: &Value) {
+pub fn put_config_map(api: &FakeApiServer, name: &str, data: &Value) {
     let metadata = json!({"name": name, "namespace": NAMESPACE});
     api.put(
         "configmaps",
@@ -148,7 +148,7 @@ pub const DEFAULT_SETTINGS: TestSettings<'static> =
 
 /// Writes the settings as the operator does.
 pub fn put_settings(
-    api: &ApiServer,
+    api: &FakeApiServer,
     major: u16,
     members: &BTreeMap<String, Ipv4Addr>,
     settings: TestSettings<'_>,

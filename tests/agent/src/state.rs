@@ -12,7 +12,7 @@ use postgres::durable_file::DurableFile;
 use postgres::{Layout, Session};
 use serde_json::{Value, json};
 
-use crate::member::Member;
+use crate::member::LocalMember;
 use crate::objects::{READ_SLICE, WRITE_SLICE};
 use crate::test_cluster::TestCluster;
 
@@ -123,7 +123,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
     })
 }
 
-async fn member_state(member: &Member, promise: Option<&Promise>, record: Option<&Record>) -> Value {
+async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: Option<&Record>) -> Value {
     if !member.runs() {
         // The next scenario checks what this member left behind.
         return "gone".into();

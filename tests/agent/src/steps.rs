@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
-use crate::api_server::ApiServer;
+use crate::api_server::FakeApiServer;
 use crate::under_test::{CONTINUE, KILL_AGENT};
 
 /// One occurrence of a step in a scenario.
@@ -53,7 +53,7 @@ struct KillOrder {
 
 impl Steps {
     /// Listens to the agents of the cluster in `root`.
-    pub fn listen(root: &Path, api: ApiServer) -> Self {
+    pub fn listen(root: &Path, api: FakeApiServer) -> Self {
         let this = Self(Arc::default());
         let listener = UnixListener::bind(socket(root)).unwrap();
         let (steps, root) = (this.clone(), root.to_owned());
@@ -98,7 +98,7 @@ impl Steps {
         log.all[log.all.len().saturating_sub(count)..].to_vec()
     }
 
-    fn serve_agent(&self, mut agent: UnixStream, root: &Path, api: &ApiServer) {
+    fn serve_agent(&self, mut agent: UnixStream, root: &Path, api: &FakeApiServer) {
         let mut reader = BufReader::new(agent.try_clone().unwrap());
         let Some(member) = whole_line(&mut reader) else { return };
         *self.0.lock().unwrap().starts.entry(member.clone()).or_default() += 1;
@@ -111,7 +111,7 @@ impl Steps {
     }
 
     /// Records the step, and returns whether the agent must be killed now.
-    fn record_step(&self, member: &str, line: &str, root: &Path, api: &ApiServer) -> bool {
+    fn record_step(&self, member: &str, line: &str, root: &Path, api: &FakeApiServer) -> bool {
         let mut log = self.0.lock().unwrap();
         let name = step_name(&mut log.promises, member, line, root, api);
         log.all.push(format!("{member}: {name}"));
@@ -155,7 +155,7 @@ fn step_name(
     member: &str,
     line: &str,
     root: &Path,
-    api: &ApiServer,
+    api: &FakeApiServer,
 ) -> String {
     let (kind, what) = line.split_once(' ').unwrap();
     let volume = root.join(member);

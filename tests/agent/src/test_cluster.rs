@@ -11,8 +11,8 @@ use ha::Record;
 use postgres::Binaries;
 use serde_json::Value;
 
-use crate::api_server::{self, ApiServer};
-use crate::member::Member;
+use crate::api_server::{self, FakeApiServer};
+use crate::member::LocalMember;
 use crate::objects::{self, CLUSTER, TestSettings};
 use crate::scratch::Scratch;
 use crate::state;
@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Dropping the cluster kills all its processes.
 pub(crate) struct TestCluster {
     pub(crate) number: u8,
-    pub(crate) members: Vec<Member>,
-    pub(crate) api: ApiServer,
+    pub(crate) members: Vec<LocalMember>,
+    pub(crate) api: FakeApiServer,
     pub(crate) steps: Steps,
     pub(crate) writer: RowWriter,
     major: u16,
@@ -41,13 +41,15 @@ impl TestCluster {
         let (binaries, major) = (binaries.directory(), binaries.major().0);
         let root = Scratch::new_in(&std::env::temp_dir(), "w").unwrap();
         let at = |host: u8| Ipv4Addr::new(127, 1, number, host);
-        let api = ApiServer::start((at(10), 8001).into()).await;
+        let api = FakeApiServer::start((at(10), 8001).into()).await;
         let addresses: BTreeMap<String, Ipv4Addr> =
             [0, 1].map(|it| (names::pod(CLUSTER, it), at(u8::try_from(it).unwrap() + 1))).into();
         objects::create_all(&api, major, &addresses);
         let members = addresses
             .iter()
-            .map(|(name, address)| Member::new(root.path(), name, *address, &api.at.to_string(), binaries))
+            .map(|(name, address)| {
+                LocalMember::new(root.path(), name, *address, &api.at.to_string(), binaries)
+            })
             .collect();
         let steps = Steps::listen(root.path(), api.clone());
         let writer = RowWriter::start(api.clone());
@@ -77,7 +79,7 @@ impl TestCluster {
         }
     }
 
-    pub(crate) fn member(&self, name: &str) -> &Member {
+    pub(crate) fn member(&self, name: &str) -> &LocalMember {
         self.members.iter().find(|it| it.name == name).unwrap()
     }
 

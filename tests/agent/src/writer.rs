@@ -10,7 +10,7 @@ use postgres::{Layout, Session};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, Config, NoTls};
 
-use crate::api_server::ApiServer;
+use crate::api_server::FakeApiServer;
 use crate::objects::WRITE_SLICE;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(25);
@@ -36,7 +36,7 @@ impl Drop for RowWriter {
 }
 
 impl RowWriter {
-    pub(crate) fn start(api: ApiServer) -> Self {
+    pub(crate) fn start(api: FakeApiServer) -> Self {
         let log = Arc::new(Mutex::new(WriteLog::default()));
         let task_log = Arc::clone(&log);
         let task = tokio::spawn(async move {
@@ -98,7 +98,7 @@ impl RowWriter {
     }
 }
 
-fn primary_address(api: &ApiServer) -> Option<Ipv4Addr> {
+fn primary_address(api: &FakeApiServer) -> Option<Ipv4Addr> {
     api.get("endpointslices", WRITE_SLICE)?["endpoints"][0]["addresses"][0].as_str()?.parse().ok()
 }
 

@@ -25,7 +25,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use kube::Api;
 use kube::api::ListParams;
-use operator_tests::world::World;
+use operator_tests::world::OperatorWorld;
 
 use crate::lines::ResultsFile;
 use operator::OperatorLauncher;
@@ -94,7 +94,7 @@ async fn measure(arguments: &Arguments, lines: &mut ResultsFile) -> Result<()> {
     let program = std::path::absolute(program).context("make the operator's path absolute")?;
     // The paths of CRDs and charts are relative to a package's directory.
     std::env::set_current_dir("tests/bench").context("this is not the root of the tree")?;
-    let world = World::new("scale").await;
+    let world = OperatorWorld::new("scale").await;
     ensure_no_clusters(&world).await?;
     let installation = OperatorLauncher::new(&world, &program).await?;
     let mut stand_ins = StandIns::new(&world, arguments.instances);
@@ -121,7 +121,7 @@ async fn grow(installation: &OperatorLauncher, stand_ins: &mut StandIns, size: u
 }
 
 /// The operator watches all namespaces, so any other cluster would distort the result.
-async fn ensure_no_clusters(world: &World) -> Result<()> {
+async fn ensure_no_clusters(world: &OperatorWorld) -> Result<()> {
     let all = Api::<api::PostgresCluster>::all(world.calls.client().clone());
     let existing = all.list(&ListParams::default()).await.context("list clusters")?;
     ensure!(existing.items.is_empty(), "there are clusters already; take the rig down first");

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use postgres::replication_connection::ReplicationConnection;
-use sim::servers::{Doing, Outcome, Seen};
+use sim::servers::{Doing, Outcome, ServerObservation};
 use tokio_postgres::Row;
 
 use crate::real_servers::RealServers;
@@ -28,7 +28,7 @@ SELECT pg_is_in_recovery(),
 #[derive(Debug)]
 pub struct RealState {
     /// The state of each server, or `None` if it is frozen or its state could not be read.
-    pub servers: Vec<Option<Seen>>,
+    pub servers: Vec<Option<ServerObservation>>,
     /// The standbys that have not yet flushed all WAL that their primary has flushed.
     pub in_flight: BTreeSet<usize>,
     /// The outcome of each transaction; `None` while it is unknown.
@@ -56,10 +56,10 @@ impl RealServers {
         m: usize,
         waiting: &mut BTreeSet<(usize, i32)>,
         in_flight: &mut BTreeSet<usize>,
-    ) -> Result<Seen> {
+    ) -> Result<ServerObservation> {
         let server = self.servers.get_mut(m).context("no such server")?;
         anyhow::ensure!(!server.frozen, "it is frozen");
-        let mut seen = Seen {
+        let mut seen = ServerObservation {
             doing: Doing::Recovering,
             timeline: None,
             control: 0,
@@ -126,7 +126,7 @@ impl RealServers {
         m: usize,
         row: &Row,
         waiting: &[i32],
-        seen: &mut Seen,
+        seen: &mut ServerObservation,
         in_flight: &mut BTreeSet<usize>,
     ) -> Result<()> {
         let mut log: BTreeSet<u32> = seen.rows.clone();

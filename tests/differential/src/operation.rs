@@ -9,7 +9,7 @@ use std::fmt;
 
 use ha::Names;
 use sim::misreading::Misreading;
-use sim::servers::{Doing, Outcome, Seen, Servers};
+use sim::servers::{Doing, ModelServers, Outcome, ServerObservation};
 
 /// A value of `synchronous_standby_names`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl fmt::Display for Operation {
 /// The modeled servers, and the history that the test needs to decide which operations are allowed.
 #[derive(Debug)]
 pub struct Model {
-    pub servers: Servers,
+    pub servers: ModelServers,
     /// Servers that were rewound or cloned and not started since. They must start as streaming standbys.
     fresh: BTreeSet<usize>,
     /// Standbys that have tried to stream from another branch, and so have fetched its history file (P12).
@@ -136,7 +136,7 @@ impl Model {
     /// Server 0 starts as the primary, and all other servers stream from it.
     pub fn new(servers: usize, seed: u64, misreading: Option<Misreading>) -> Self {
         Self {
-            servers: Servers::new(servers, seed, misreading),
+            servers: ModelServers::new(servers, seed, misreading),
             fresh: BTreeSet::new(),
             strayed: BTreeSet::new(),
             led: BTreeSet::from([0]),
@@ -321,7 +321,7 @@ impl Model {
     /// A standby may hide a commit that was waiting during the checkpoint from which it started. That
     /// checkpoint's list of running transactions ends before the commit, so the row becomes visible only
     /// after another transaction has ended. Such rows are expected only if they were read.
-    pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> Seen {
+    pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);
         let hidden: BTreeSet<u32> =

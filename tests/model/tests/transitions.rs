@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::phase::{MemberPhase, PhaseFacts, ServerActivity};
 use model::{Bound, Transitions, transitions};
-use sim::Kind;
+use sim::SeedKind;
 use sim::mutation::WorldRules;
 use sim::run::prepared;
 use sim::world::World;
@@ -76,7 +76,7 @@ fn phase(world: &World, m: usize) -> Option<MemberPhase> {
 
 /// Adds the transitions of the first simulated minute of this seed to `noted`.
 fn collect_from_simulator(seed: u64, focus: &'static [&'static str], noted: &mut Transitions) {
-    let kind = Kind { focus, ..Kind::default() };
+    let kind = SeedKind { focus, ..SeedKind::default() };
     let mut world = prepared(seed, ha::Rules::default(), WorldRules::default(), kind, false);
     let mut before: BTreeMap<usize, MemberPhase> = BTreeMap::new();
     while world.now < 60_000_000_000 && world.step() {

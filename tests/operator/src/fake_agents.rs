@@ -20,13 +20,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kube::api::{Api, ListParams};
 use kubernetes::FieldManager;
-use kubernetes::endpoint_slices::{IpFamily, Route, Slices, Target};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceRoute, Slices};
 use kubernetes::pods::PodFacts;
-use kubernetes::record::{RecordRead, Snapshot};
+use kubernetes::record::{RecordRead, RecordSnapshot};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use crate::world::{POD, World};
+use crate::world::{OperatorWorld, POD};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(150);
 /// An image with this in its name cannot be pulled.
@@ -45,7 +45,7 @@ impl Drop for FakeAgents {
 
 impl FakeAgents {
     /// Starts the simulation for the cluster `name`.
-    pub fn start(world: &World, name: &str) -> Self {
+    pub fn start(world: &OperatorWorld, name: &str) -> Self {
         let (world, name) = (world.clone(), name.to_owned());
         Self(tokio::spawn(async move {
             loop {
@@ -60,7 +60,7 @@ impl FakeAgents {
 
 /// Runs one step of the simulated kubelets and agents. Returns `None` if the step ends early, for example
 /// because an object is missing or the record had to be changed first.
-pub async fn take_turn(world: &World, name: &str) -> Option<()> {
+pub async fn take_turn(world: &OperatorWorld, name: &str) -> Option<()> {
     let set = world.calls.get::<StatefulSet>(&world.namespace, &names::stateful_set(name)).await.ok()??;
     let cluster = world.calls.get::<PostgresCluster>(&world.namespace, name).await.ok()??;
     if set.metadata.deletion_timestamp.is_some() || cluster.metadata.deletion_timestamp.is_some() {
@@ -105,7 +105,7 @@ pub async fn take_turn(world: &World, name: &str) -> Option<()> {
 }
 
 /// Does the work of the kubelet: gives a pod its address, and reports whether its image could be pulled.
-async fn play_kubelet(world: &World, pod: &Pod) {
+async fn play_kubelet(world: &OperatorWorld, pod: &Pod) {
     let facts = PodFacts::of(pod).unwrap();
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let image = container.image.clone().unwrap_or_default();
@@ -134,7 +134,7 @@ async fn play_kubelet(world: &World, pod: &Pod) {
 }
 
 /// Simulates the scheduler. A pod with a node selector needs a matching node, and any other pod needs none.
-async fn has_node(world: &World, pod: &Pod) -> bool {
+async fn has_node(world: &OperatorWorld, pod: &Pod) -> bool {
     let Some(selector) = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref()) else { return true };
     let labels: Vec<String> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let nodes = Api::<Node>::all(world.calls.client().clone());
@@ -203,24 +203,24 @@ fn next_record(
 
 /// Points the slices at the leader and its standbys.
 async fn publish(
-    world: &World,
+    world: &OperatorWorld,
     cluster: &PostgresCluster,
     settings: &MemberSettings,
-    there: &Snapshot,
+    there: &RecordSnapshot,
     ready: &[PodFacts],
 ) {
     let Some(leader) = &there.record().leader else { return };
     let slices = Slices::new(world.calls.clone(), FieldManager::AGENT);
     for (service, leads) in [(&settings.services.write, true), (&settings.services.read, false)] {
         let chosen = ready.iter().filter(|pod| (pod.uid == leader.pod_uid) == leads);
-        let targets: Vec<Target> = chosen.map(target).collect();
+        let targets: Vec<EndpointTarget> = chosen.map(target).collect();
         let route = route(cluster, service);
         let _ = slices.publish(&route, IpFamily::V4, there.record().epoch, Boot(1), &targets).await;
     }
 }
 
-pub fn target(pod: &PodFacts) -> Target {
-    Target {
+pub fn target(pod: &PodFacts) -> EndpointTarget {
+    EndpointTarget {
         pod: pod.name.clone(),
         uid: pod.uid.clone(),
         addresses: pod.addresses.clone(),
@@ -230,8 +230,8 @@ pub fn target(pod: &PodFacts) -> Target {
 }
 
 /// Returns the route of one of the cluster's Services, as its agents would write it.
-pub fn route(cluster: &PostgresCluster, service: &str) -> Route {
-    Route {
+pub fn route(cluster: &PostgresCluster, service: &str) -> SliceRoute {
+    SliceRoute {
         namespace: cluster.namespace().unwrap(),
         service: service.to_owned(),
         port_name: names::ports::POSTGRES_NAME.to_owned(),

@@ -12,7 +12,7 @@ use kube::core::GroupVersionKind;
 use kube::discovery::ApiResource;
 use kube::{Client, Config, ResourceExt as _};
 use kubernetes::client::{for_calls, for_watches};
-use kubernetes::record::{RecordRead, RecordStore, Snapshot};
+use kubernetes::record::{RecordRead, RecordSnapshot, RecordStore};
 use kubernetes::{Calls, Object};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
@@ -27,7 +27,7 @@ pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-ope
 
 /// One test's view of the API server.
 #[derive(Clone)]
-pub struct World {
+pub struct OperatorWorld {
     /// API calls with administrator rights, unless the value came from [`Self::as_user`].
     pub calls: Calls,
     pub namespace: String,
@@ -59,7 +59,7 @@ pub fn tree() -> PathBuf {
     PathBuf::from("../..")
 }
 
-impl World {
+impl OperatorWorld {
     /// Creates a namespace whose name begins with `name`. The first call also installs the CRDs, RBAC and
     /// policies.
     pub async fn new(name: &str) -> Self {
@@ -226,7 +226,7 @@ impl World {
         self.pods(cluster).await.iter().map(kube::ResourceExt::uid).collect()
     }
 
-    pub async fn wait_for_record(&self, cluster: &str) -> Snapshot {
+    pub async fn wait_for_record(&self, cluster: &str) -> RecordSnapshot {
         wait::until("the record", async || match self.record(cluster).await {
             RecordRead::Known(record) => Ok(record),
             other => Err(other),

@@ -10,7 +10,7 @@ use ha::Rules;
 use sim::faults::FAULTS;
 use sim::mutation::{Serves, WorldRules};
 use sim::run::run_without;
-use sim::{Kind, Mutation, mutation_table, parallel, replay, run, scenario};
+use sim::{Mutation, SeedKind, mutation_table, parallel, replay, run, scenario};
 
 /// How many seeds are tried before a mutation counts as undetected.
 const MUTATION_SEEDS: u64 = 600;
@@ -113,7 +113,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     if arguments.mutations {
         return mutations(&arguments);
     }
-    let mut kind = Kind { faults: !arguments.calm, asynchronous: arguments.asynchronous, focus: &[] };
+    let mut kind = SeedKind { faults: !arguments.calm, asynchronous: arguments.asynchronous, focus: &[] };
     let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
     for name in arguments.mutation.iter().rev() {
         let mutation = Mutation::named(name).with_context(|| {
@@ -147,7 +147,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     }
 }
 
-fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: Kind) -> anyhow::Result<()> {
+fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: SeedKind) -> anyhow::Result<()> {
     let jobs = arguments.jobs.unwrap_or_else(parallel::cores);
     let count = arguments.seeds.unwrap_or(100);
     let (outcomes, processor) = parallel::all(
@@ -187,7 +187,7 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: Kin
     Ok(())
 }
 
-fn digests(arguments: &Arguments, kind: Kind) {
+fn digests(arguments: &Arguments, kind: SeedKind) {
     let (jobs, count) = (arguments.jobs.unwrap_or_else(parallel::cores), arguments.seeds.unwrap_or(100));
     let (digests, _) =
         parallel::all(jobs, count, |number| sim::run::digest(arguments.from + number, kind), |_| false);
@@ -197,7 +197,7 @@ fn digests(arguments: &Arguments, kind: Kind) {
 }
 
 /// Leaves out faults in ever smaller batches, as long as the seed still fails.
-fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind) -> anyhow::Result<()> {
+fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind) -> anyhow::Result<()> {
     let whole = run_without(seed, rules, world_rules, kind, &BTreeSet::new(), false);
     let violation = whole.violation.with_context(|| format!("seed {seed} passes: nothing to shrink"))?;
     println!("seed {seed} with {} faults: {violation}", whole.fault_count);

@@ -12,7 +12,7 @@ use crate::api_server::{AgentRequest, Response};
 use crate::faults::Heal;
 use crate::faults::triggered::FollowUp;
 use crate::lost_record::Rebuild;
-use crate::wal::WalRecord;
+use crate::wal::SimWalRecord;
 
 /// An event. `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of that
 /// process, and the event has no effect if that run has ended.
@@ -27,7 +27,7 @@ pub enum Event {
     /// A walreceiver tries to connect.
     Connect { m: usize, pg: u64 },
     /// WAL arrives at a standby.
-    Wal { conn: u64, start: usize, records: Vec<WalRecord> },
+    Wal { conn: u64, start: usize, records: Vec<SimWalRecord> },
     /// A standby's flush ends.
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
     /// A walreceiver that lingered after its standby detached exits.

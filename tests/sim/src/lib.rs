@@ -39,4 +39,4 @@ pub mod world;
 pub mod zombie;
 
 pub use mutation::Mutation;
-pub use run::{Kind, SeedOutcome, run};
+pub use run::{SeedKind, SeedOutcome, run};

@@ -146,7 +146,7 @@ impl Pending {
 
 /// The record as an agent knows it.
 #[derive(Debug, Clone)]
-pub struct KnownRecord {
+pub struct SeenRecord {
     pub record: Record,
     pub version: u64,
     /// By the member's clock.
@@ -191,7 +191,7 @@ pub enum ShortAct {
 pub struct Agent {
     pub life: u64,
     pub memory: Memory,
-    pub known: Option<KnownRecord>,
+    pub known: Option<SeenRecord>,
     /// A slow disk is still writing the newest record to the promise.
     pub keeping: bool,
     /// Why the record cannot be read.

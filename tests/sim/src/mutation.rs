@@ -3,7 +3,7 @@
 
 use ha::{Rule, Rules};
 
-use crate::run::Kind;
+use crate::run::SeedKind;
 
 /// Switches for the rules outside `decide`: those of the driver, the operator and PostgreSQL.
 #[derive(Debug, Clone, Copy)]
@@ -167,8 +167,8 @@ impl Mutation {
     }
 
     /// The kind of world in which this mutation is tested.
-    pub fn kind(&self) -> Kind {
-        Kind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
+    pub fn kind(&self) -> SeedKind {
+        SeedKind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
     }
 
     const fn focused(self, focus: &'static [&'static str]) -> Self {

@@ -11,7 +11,7 @@ use std::fmt::Write;
 use ha::Rules;
 
 use crate::mutation::{Cost, Mutation, Serves, WorldRules};
-use crate::run::{Kind, SeedOutcome, run};
+use crate::run::{SeedKind, SeedOutcome, run};
 
 /// The markers around the table in a document.
 const BEGIN: &str = "<!-- mutations:begin -->";
@@ -73,7 +73,7 @@ fn is_loss(violation: &str) -> bool {
     !violation.starts_with('L')
 }
 
-fn run_with_all_rules(seed: u64, kind: Kind) -> SeedOutcome {
+fn run_with_all_rules(seed: u64, kind: SeedKind) -> SeedOutcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
 }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use crate::api_server::Hidden;
 use crate::event::Event;
-use crate::member::{KnownRecord, Member};
+use crate::member::{Member, SeenRecord};
 use crate::world::World;
 
 impl World {
@@ -45,7 +45,7 @@ impl World {
         match &mut agent.known {
             Some(known) if known.version < version => {
                 let confirmed_at = known.confirmed_at;
-                *known = KnownRecord { record: record.clone(), version, confirmed_at, changed_at: clock };
+                *known = SeenRecord { record: record.clone(), version, confirmed_at, changed_at: clock };
                 self.keep_record(m, record);
                 self.wake_agent(m);
             }
@@ -103,7 +103,7 @@ impl World {
             }
             known => {
                 *known =
-                    Some(KnownRecord { record: record.clone(), version, confirmed_at, changed_at: clock });
+                    Some(SeenRecord { record: record.clone(), version, confirmed_at, changed_at: clock });
                 self.keep_record(m, record);
                 self.wake_agent(m);
             }

@@ -6,7 +6,7 @@ use crate::dice::{MS, SECOND};
 use crate::event::Event;
 use crate::member::{Member, Sender};
 use crate::misreading::Misreading;
-use crate::wal::WalRecord;
+use crate::wal::SimWalRecord;
 use crate::world::World;
 
 /// A stream between one life of a standby and one of its upstream.
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    pub(crate) fn wal_arrives(&mut self, id: u64, start: usize, records: Vec<WalRecord>) {
+    pub(crate) fn wal_arrives(&mut self, id: u64, start: usize, records: Vec<SimWalRecord>) {
         let Some(conn) = self.conns.get(&id).cloned() else { return };
         if !self.net.passes(conn.primary, conn.standby) {
             // TCP sends it again.

@@ -56,7 +56,7 @@ pub struct SeedOutcome {
 
 /// The options of a simulated world, apart from its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kind {
+pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
     /// Faults that are made much more frequent. Even seeds have only these faults, with longer pauses between
@@ -64,13 +64,13 @@ pub struct Kind {
     pub focus: &'static [&'static str],
 }
 
-impl Default for Kind {
+impl Default for SeedKind {
     fn default() -> Self {
         Self { faults: true, asynchronous: false, focus: &[] }
     }
 }
 
-pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> SeedOutcome {
+pub fn run(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> SeedOutcome {
     run_without(seed, rules, world_rules, kind, &BTreeSet::new(), trace)
 }
 
@@ -79,7 +79,7 @@ pub fn run_without(
     seed: u64,
     rules: Rules,
     world_rules: WorldRules,
-    kind: Kind,
+    kind: SeedKind,
     skip: &BTreeSet<u64>,
     trace: bool,
 ) -> SeedOutcome {
@@ -93,7 +93,7 @@ pub fn run_without(
 
 /// A hash of everything that happens with this seed: decisions, actions, records, and every event with its
 /// time. One build always gives the same hash, in any process, thread and environment.
-pub fn digest(seed: u64, kind: Kind) -> u64 {
+pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     let mut world = prepared(seed, Rules::default(), WorldRules::default(), kind, false);
     world.digest = Some(RefCell::default());
     let outcome = run_to_end(&mut world);
@@ -103,7 +103,7 @@ pub fn digest(seed: u64, kind: Kind) -> u64 {
 }
 
 /// The world of this seed before anything happens in it.
-pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: Kind, trace: bool) -> World {
+pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
     // With a focus, even seeds get only those faults, at longer intervals, so that each can run its course.

@@ -47,7 +47,7 @@ pub enum Outcome {
 
 /// The observable state of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ServerObservation {
     pub doing: Doing,
     /// The timeline that the server writes or replays. `None` if it accepts no connections.
     pub timeline: Option<u32>,
@@ -73,7 +73,7 @@ struct Transaction {
 }
 
 #[derive(Debug)]
-pub struct Servers {
+pub struct ModelServers {
     world: World,
     /// Rows by the record that committed them.
     rows: BTreeMap<u64, u32>,
@@ -82,7 +82,7 @@ pub struct Servers {
     held: BTreeSet<usize>,
 }
 
-impl Servers {
+impl ModelServers {
     /// Server 0 starts as a primary without synchronous standbys, and the others stream from it. `misreading`
     /// adds a deliberate error to the model, to test that the comparison detects it.
     pub fn new(servers: usize, seed: u64, misreading: Option<Misreading>) -> Self {
@@ -447,16 +447,16 @@ impl Servers {
         }
     }
 
-    pub fn seen(&self, m: usize) -> Seen {
+    pub fn seen(&self, m: usize) -> ServerObservation {
         self.seen_without(m, &BTreeSet::new())
     }
 
     /// Like `seen`, but as if the rows in `hidden` were invisible.
-    pub fn seen_without(&self, m: usize, hidden: &BTreeSet<u32>) -> Seen {
+    pub fn seen_without(&self, m: usize, hidden: &BTreeSet<u32>) -> ServerObservation {
         let doing = self.doing(m);
         let (now, nothing) = (self.world.now, Data::default());
         let data = self.data(m).unwrap_or(&nothing);
-        let mut seen = Seen {
+        let mut seen = ServerObservation {
             doing,
             timeline: None,
             control: data.control,
@@ -529,11 +529,11 @@ impl Servers {
 mod tests {
     use super::*;
 
-    fn quorum(servers: &Servers, of: &[usize]) -> Names {
+    fn quorum(servers: &ModelServers, of: &[usize]) -> Names {
         Names::Quorum { members: of.iter().map(|m| servers.incarnation(*m)).collect(), acks: 1 }
     }
 
-    fn write(servers: &mut Servers, row: u32, m: usize) -> Outcome {
+    fn write(servers: &mut ModelServers, row: u32, m: usize) -> Outcome {
         servers.begin(row, m);
         servers.commit(row, false);
         servers.outcome(row).unwrap()
@@ -541,7 +541,7 @@ mod tests {
 
     #[test]
     fn p1_a_waiting_commit_is_seen_by_the_standby_only() {
-        let mut servers = Servers::new(3, 1, None);
+        let mut servers = ModelServers::new(3, 1, None);
         servers.set_names(0, quorum(&servers, &[2]));
         assert_eq!(write(&mut servers, 1, 0), Outcome::Committed);
         servers.link(2, 0, false);
@@ -555,7 +555,7 @@ mod tests {
 
     #[test]
     fn a_promotion_forks_and_the_former_primary_rewinds() {
-        let mut servers = Servers::new(2, 2, None);
+        let mut servers = ModelServers::new(2, 2, None);
         servers.link(1, 0, false);
         assert_eq!(write(&mut servers, 1, 0), Outcome::Committed);
         servers.promote(1, 1, Names::Alone);

@@ -8,7 +8,7 @@ use ha::{Lsn, Position, Timeline};
 /// One WAL record. It names its predecessor, so two logs that share a record also share everything before it.
 /// The check of I11 uses this link to detect WAL that is appended to the wrong log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WalRecord {
+pub struct SimWalRecord {
     pub id: u64,
     /// The id of the previous record, or 0 for the first.
     pub prev: u64,
@@ -19,7 +19,7 @@ pub struct WalRecord {
 #[derive(Debug, Clone, Default)]
 pub struct Wal {
     /// All valid records.
-    pub records: Vec<WalRecord>,
+    pub records: Vec<SimWalRecord>,
     /// The number of flushed records.
     pub flushed: usize,
 }
@@ -37,7 +37,7 @@ impl Wal {
 
     pub fn append(&mut self, id: u64, timeline: u32) {
         let prev = self.records.last().map_or(0, |rec| rec.id);
-        self.records.push(WalRecord { id, prev, timeline });
+        self.records.push(SimWalRecord { id, prev, timeline });
     }
 
     pub fn position_of(&self, end: usize) -> Position {
@@ -49,7 +49,7 @@ impl Wal {
     }
 
     /// The record that ends at this position.
-    pub fn at(&self, end: usize) -> Option<WalRecord> {
+    pub fn at(&self, end: usize) -> Option<SimWalRecord> {
         end.checked_sub(1).and_then(|index| self.records.get(index)).copied()
     }
 

@@ -4,22 +4,22 @@
 use std::fmt::Write;
 use std::process::Command;
 
-use sim::{Kind, run::digest};
+use sim::{SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
-const KINDS: [(Kind, &[&str]); 3] = [
-    (Kind { faults: true, asynchronous: false, focus: &[] }, &[]),
+const KINDS: [(SeedKind, &[&str]); 3] = [
+    (SeedKind { faults: true, asynchronous: false, focus: &[] }, &[]),
     (
-        Kind { faults: true, asynchronous: false, focus: &["promotion", "change"] },
+        SeedKind { faults: true, asynchronous: false, focus: &["promotion", "change"] },
         &["--focus", "promotion,change"],
     ),
     (
-        Kind { faults: true, asynchronous: true, focus: &["renewal"] },
+        SeedKind { faults: true, asynchronous: true, focus: &["renewal"] },
         &["--asynchronous", "--focus", "renewal"],
     ),
 ];
 
-fn here(kind: Kind) -> String {
+fn here(kind: SeedKind) -> String {
     (1..=SEEDS).fold(String::new(), |mut all, seed| {
         writeln!(all, "{seed} {:016x}", digest(seed, kind)).expect("memory");
         all
@@ -52,6 +52,6 @@ fn one_seed_is_one_world_in_every_process() {
 #[test]
 fn another_seed_is_another_world() {
     let worlds: std::collections::BTreeSet<u64> =
-        (1..=SEEDS).map(|seed| digest(seed, Kind::default())).collect();
+        (1..=SEEDS).map(|seed| digest(seed, SeedKind::default())).collect();
     assert_eq!(worlds.len() as u64, SEEDS);
 }

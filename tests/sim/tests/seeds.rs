@@ -2,16 +2,16 @@
 
 use ha::Rules;
 use sim::mutation::WorldRules;
-use sim::{Kind, Mutation, SeedOutcome, run};
+use sim::{Mutation, SeedKind, SeedOutcome, run};
 
-fn seed(seed: u64, kind: Kind) -> SeedOutcome {
+fn seed(seed: u64, kind: SeedKind) -> SeedOutcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
 }
 
 #[test]
 fn faults_break_no_invariant() {
     for n in 1..=40 {
-        let outcome = seed(n, Kind::default());
+        let outcome = seed(n, SeedKind::default());
         assert_eq!(outcome.violation, None, "replay with matriarch-sim --seed {n}");
     }
 }
@@ -25,7 +25,7 @@ const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 #[test]
 fn seeds_that_failed_once_break_no_invariant() {
     for n in FAILED_ONCE {
-        let outcome = seed(n, Kind::default());
+        let outcome = seed(n, SeedKind::default());
         assert_eq!(outcome.violation, None, "replay with matriarch-sim --seed {n}");
     }
 }
@@ -33,7 +33,7 @@ fn seeds_that_failed_once_break_no_invariant() {
 #[test]
 fn l3_without_faults_the_leader_does_not_change() {
     for n in 1..=15 {
-        let outcome = seed(n, Kind { faults: false, ..Kind::default() });
+        let outcome = seed(n, SeedKind { faults: false, ..SeedKind::default() });
         assert_eq!((outcome.violation, outcome.elections, outcome.epochs), (None, 0, 1), "seed {n}");
     }
 }
@@ -41,13 +41,13 @@ fn l3_without_faults_the_leader_does_not_change() {
 #[test]
 fn l2_without_faults_the_record_is_not_written() {
     for n in 1..=15 {
-        assert_eq!(seed(n, Kind { faults: false, ..Kind::default() }).late_writes, 0, "seed {n}");
+        assert_eq!(seed(n, SeedKind { faults: false, ..SeedKind::default() }).late_writes, 0, "seed {n}");
     }
 }
 
 #[test]
 fn the_same_seed_is_the_same_world() {
-    let (one, two) = (seed(7, Kind::default()), seed(7, Kind::default()));
+    let (one, two) = (seed(7, SeedKind::default()), seed(7, SeedKind::default()));
     assert_eq!((one.events, one.acknowledged, one.epochs), (two.events, two.acknowledged, two.epochs));
 }
 
@@ -56,7 +56,7 @@ fn a_rule_that_is_switched_off_is_caught() {
     for name in ["newest-electorate-only", "any-position", "single-change", "reply-before-flush"] {
         let (rules, world_rules) = Mutation::named(name).expect("listed").rules();
         let caught =
-            (1..=200).any(|n| run(n, rules, world_rules, Kind::default(), false).violation.is_some());
+            (1..=200).any(|n| run(n, rules, world_rules, SeedKind::default(), false).violation.is_some());
         assert!(caught, "{name}");
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{CLUSTER, NAMESPACE, kubectl, until};
 use crate::command;
-use crate::deploy::Target;
+use crate::deploy::DeployTarget;
 
 /// The name of the client's image on the rig.
 pub(super) const IMAGE: &str = "rig.test/matriarch-client:dev";
@@ -17,11 +17,11 @@ const POD: &str = "client";
 const PORT: u16 = 8080;
 
 pub(super) struct DemoClient<'a> {
-    target: &'a Target,
+    target: &'a DeployTarget,
 }
 
 /// Starts the client and waits for its first acknowledged rows.
-pub(super) fn start<'a>(target: &'a Target, image: &str) -> Result<DemoClient<'a>> {
+pub(super) fn start<'a>(target: &'a DeployTarget, image: &str) -> Result<DemoClient<'a>> {
     let mut create = target.kubectl(["create", "--filename", "-"])?;
     command::feed(&mut create, manifest(image).to_string().as_bytes())?;
     let client = DemoClient { target };

@@ -6,12 +6,12 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::cache::Cache;
-use crate::servers::{PGBACKREST, S3_SERVER, Servers};
+use crate::servers::{PGBACKREST, S3_SERVER, ServerRoot};
 use crate::workspace::TestProgram;
 use crate::{golang, images};
 
 /// The command that runs the tests whose names contain one of `names`, or all tests if it is empty.
-pub(super) fn command(program: &TestProgram, servers: &Servers, names: &[&str]) -> Result<Command> {
+pub(super) fn command(program: &TestProgram, servers: &ServerRoot, names: &[&str]) -> Result<Command> {
     let cache = Cache::open()?;
     let mut tests = program.beside(servers)?;
     tests.args(names);

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use super::counts::{self, Counts};
 use crate::cache::Cache;
 use crate::checkout;
-use crate::deploy::{self, Target};
+use crate::deploy::{self, DeployTarget};
 use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 use crate::workspace::{self, TestProgram};
 use crate::{command, differential, end_to_end, images, servers, tidy};
@@ -213,11 +213,11 @@ pub(super) fn chart() -> Result<Counts> {
     let mut counts = Counts::default();
     for chart in deploy::CHARTS {
         let directory = checkout::root().join("charts").join(chart);
-        let mut lint = Target::Rig.helm(["lint", "--strict"])?;
+        let mut lint = DeployTarget::Rig.helm(["lint", "--strict"])?;
         lint.arg(&directory);
         counts += check(&format!("helm lint {chart}"), lint);
         for (what, values) in deploy::variants(chart)? {
-            let mut template = Target::Rig.helm(["template", "test", "--namespace", "test"])?;
+            let mut template = DeployTarget::Rig.helm(["template", "test", "--namespace", "test"])?;
             template.arg(&directory).args(values);
             let rendered = command::output(&mut template);
             counts += match rendered {
@@ -244,7 +244,7 @@ pub(super) fn chart() -> Result<Counts> {
     }
     counts += check("the rights in docs/security.md", checkout::xtask(["rights", "--check"])?);
     for (value, why) in super::chart::REFUSED {
-        let mut template = Target::Rig.helm(["template", "test", "--set", value])?;
+        let mut template = DeployTarget::Rig.helm(["template", "test", "--set", value])?;
         template.arg(checkout::root().join("charts/matriarch-operator"));
         counts += match command::output(&mut template) {
             Err(error) if format!("{error:#}").contains("schema") => Counts::passed(),

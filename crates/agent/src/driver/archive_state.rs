@@ -13,11 +13,11 @@ use api::{ArchiveGap, BackupStatus, MemberSettings};
 use backup::Installation;
 use ha::{Announcement, Bootstrap, Condition, MemberName, View};
 use jiff::Timestamp;
-use postgres::settings::Archive;
+use postgres::settings::ArchiveMode;
 use tokio::sync::watch;
 
-use crate::config::Config;
-use crate::peers::Notes;
+use crate::config::AgentConfig;
+use crate::peers::MemberNotes;
 use destination::{Destination, MAX_PROBLEM_CHARS};
 use duty::Duty;
 
@@ -43,7 +43,7 @@ pub(crate) struct Archiving {
 }
 
 impl Archiving {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &AgentConfig) -> Self {
         Self {
             installation: Installation::at(&config.pgbackrest),
             directory: config.places.tls.join("pgbackrest"),
@@ -59,19 +59,19 @@ impl Archiving {
     /// Returns PostgreSQL's archive settings. Whether it archives depends on the pod, not on the current
     /// spec: changing `archive_mode` needs a restart, and each change of `spec.backup` replaces the pods
     /// anyway.
-    pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<Archive> {
+    pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<ArchiveMode> {
         if self.installation.is_none() {
-            return Ok(Archive::Off);
+            return Ok(ArchiveMode::Off);
         }
         if bootstrap != Bootstrap::Member {
             // The first start of a new directory is short, and its stop must not wait for the archive.
-            return Ok(Archive::Held);
+            return Ok(ArchiveMode::Held);
         }
         let quoted = |path: &Path| {
             format!("'{}'", path.display().to_string().replace('\'', r"'\''").replace('%', "%%"))
         };
         let agent = std::env::current_exe()?;
-        Ok(Archive::Command(format!(
+        Ok(ArchiveMode::Command(format!(
             "exec {} archive --socket {} %f",
             quoted(&agent),
             quoted(&self.socket())
@@ -87,7 +87,7 @@ impl Archiving {
     }
 
     /// On the leader, adds the state of the archive to the notes for the peers and for the status.
-    pub(super) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut Notes) {
+    pub(super) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut MemberNotes) {
         let destinations = self.destinations.borrow().clone();
         if destinations.is_empty() {
             return;
@@ -123,7 +123,7 @@ impl Archiving {
         wanted: &MemberSettings,
         view: &View,
         said: &Announcement,
-        notes: &BTreeMap<MemberName, Notes>,
+        notes: &BTreeMap<MemberName, MemberNotes>,
     ) {
         let duty = match (said.leads, said.timeline) {
             _ if !wanted.backup.as_ref().is_some_and(api::Backup::is_written) => Duty::Nothing,

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::hba_secret::HbaSecretContents;
 use super::object_changes::ObjectChanges;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::peers::Channel;
 use certificates::CertificateKind;
 use credentials::Credentials;
@@ -93,7 +93,7 @@ impl ConfigPaths {
 impl ClusterConfigWatch {
     /// Loads the local copies, then spawns the tasks that watch for newer versions.
     pub(crate) async fn start(
-        config: &Config,
+        config: &AgentConfig,
         client: kube::Client,
         channel: Channel,
     ) -> anyhow::Result<Self> {

@@ -16,14 +16,14 @@ use postgres::binaries::{Binaries, BinariesError, Major, SUPPORTED};
 use postgres::command::controldata::{self, ControlData};
 use postgres::process_work::ProcessWork;
 use postgres::session::ConnectError;
-use postgres::settings::{GateState, Hba, Protocol, Settings};
+use postgres::settings::{GateState, Hba, Protocol, ServerSettings};
 use postgres::stall::Sample;
 use postgres::wal::SegmentSize;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use crate::clock;
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::driver::act_progress::ActProgress;
 use crate::driver::archive_state::Archiving;
 use crate::driver::cluster_config::{ClusterConfigWatch, PasswordSecrets};
@@ -46,7 +46,7 @@ const CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Context {
     /// The agent's command line.
-    pub(crate) config: Config,
+    pub(crate) config: AgentConfig,
     /// Paths on the volume.
     pub(crate) layout: Layout,
     pub(crate) promise: PromiseStore,
@@ -243,13 +243,13 @@ impl Context {
     }
 
     /// Returns the connection parameters for an upstream, including the client certificate.
-    pub(crate) fn upstream(&self, upstream: &Upstream) -> anyhow::Result<postgres::conninfo::Upstream> {
+    pub(crate) fn upstream(&self, upstream: &Upstream) -> anyhow::Result<postgres::conninfo::UpstreamServer> {
         let address: IpAddr = upstream
             .address
             .parse()
             .with_context(|| format!("{} has no usable address: {:?}", upstream.member, upstream.address))?;
         let foreign_name = self.cluster_config.get().foreign_server_name;
-        Ok(postgres::conninfo::Upstream {
+        Ok(postgres::conninfo::UpstreamServer {
             address,
             server_name: foreign_name.unwrap_or_else(|| self.config.host_of(&upstream.member.name)),
             port: api::names::ports::POSTGRES,
@@ -287,7 +287,7 @@ impl Context {
         upstream: Option<&Upstream>,
         names: &Names,
         access: GateState,
-    ) -> anyhow::Result<Settings> {
+    ) -> anyhow::Result<ServerSettings> {
         let wanted = self.settings()?;
         let promise = self.promise.get();
         let usable = self.parameters.accepted_or(&wanted.postgres);
@@ -317,7 +317,7 @@ impl Context {
         if checks && promise.bootstrap == Bootstrap::Unrecorded {
             hba.checked = Some((wanted.init.database.clone(), wanted.init.owner.clone()));
         }
-        Ok(Settings { user, protocol, hba })
+        Ok(ServerSettings { user, protocol, hba })
     }
 }
 

@@ -15,7 +15,7 @@ use kubernetes::events::{EventRecorder, Severity};
 
 use super::act_slot::SlotAct;
 use super::server_upkeep::Upkeep;
-use crate::config::Config;
+use crate::config::AgentConfig;
 
 const REPORTING_CONTROLLER: &str = "matriarch-agent";
 
@@ -28,11 +28,11 @@ const MAX_NOTE_CHARS: usize = 1000;
 #[derive(Clone)]
 pub(crate) struct EventSender {
     events: Arc<EventRecorder>,
-    config: Config,
+    config: AgentConfig,
 }
 
 impl EventSender {
-    pub(crate) fn new(config: &Config, calls: Calls) -> Self {
+    pub(crate) fn new(config: &AgentConfig, calls: Calls) -> Self {
         let events = Arc::new(EventRecorder::new(calls, REPORTING_CONTROLLER, &config.pod_name));
         Self { events, config: config.clone() }
     }

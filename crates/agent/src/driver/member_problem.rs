@@ -13,7 +13,7 @@ use ha::{Decision, Instant, MemberName, Reason, View};
 
 use super::inspect::rejects_connections;
 use crate::http::{Findings, Readiness};
-use crate::peers::Notes;
+use crate::peers::MemberNotes;
 
 /// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ impl LastingProblem {
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,
-    others: &mut BTreeMap<MemberName, Notes>,
+    others: &mut BTreeMap<MemberName, MemberNotes>,
 ) {
     if found.many_savepoints.is_empty() {
         return;
@@ -182,7 +182,7 @@ mod tests {
             })
         };
         view.peers = [peer(1, ha::Condition::Starting), peer(2, ha::Condition::Stopped)].into();
-        let notes = Notes { problem: Some("not ready".to_owned()), ..Notes::default() };
+        let notes = MemberNotes { problem: Some("not ready".to_owned()), ..MemberNotes::default() };
         let mut others = view.peers.keys().map(|name| (name.clone(), notes.clone())).collect();
         let found = Findings { many_savepoints: vec!["process 42".to_owned()], ..Findings::default() };
         explain_rejected_connections(&view, &found, &mut others);

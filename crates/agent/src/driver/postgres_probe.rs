@@ -210,7 +210,7 @@ async fn wal_begins(context: &Context, flushed: Lsn) -> anyhow::Result<Option<Ls
 async fn complete_interrupted_promotion(
     context: &Context,
     prober: &mut Prober,
-    seen: &server::Primary,
+    seen: &server::ObservedPrimary,
 ) -> anyhow::Result<()> {
     let session = prober.session(PROBE_TIMEOUT).await?;
     let first = write_first_record(session).await?;
@@ -223,7 +223,7 @@ async fn complete_interrupted_promotion(
     Ok(())
 }
 
-fn standby(context: &Context, seen: &server::Standby) -> ha::Standby {
+fn standby(context: &Context, seen: &server::ObservedStandby) -> ha::Standby {
     let facts = context.server_facts.get();
     let quiet = !seen.has_upstream && !seen.streaming && facts.upstream.is_none();
     ha::Standby {
@@ -239,7 +239,7 @@ fn standby(context: &Context, seen: &server::Standby) -> ha::Standby {
     }
 }
 
-fn primary(context: &Context, seen: &server::Primary) -> ha::Primary {
+fn primary(context: &Context, seen: &server::ObservedPrimary) -> ha::Primary {
     let facts = context.server_facts.get();
     let mut walsenders: BTreeMap<Incarnation, Walsender> = BTreeMap::new();
     for sender in &seen.walsenders {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha::{FenceToken, Instant, Record, RecordView, Swap};
-use kubernetes::record::{RecordRead, RecordStore, Snapshot, Swapped};
+use kubernetes::record::{RecordRead, RecordSnapshot, RecordStore, Swapped};
 use tokio::sync::{Mutex, Notify, watch};
 
 use crate::clock;
@@ -34,7 +34,7 @@ struct SharedRecordState {
 #[derive(Debug, Clone)]
 pub(crate) struct KnownRecord {
     view: RecordView,
-    snapshot: Option<Snapshot>,
+    snapshot: Option<RecordSnapshot>,
 }
 
 impl KnownRecord {

@@ -20,16 +20,16 @@ use std::time::Duration;
 use api::settings::ServiceSettings;
 use ha::{Boot, Decision, Epoch, Instant, MemberName, RouteAction, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kubernetes::endpoint_slices::{IpFamily, Published, SliceState, Slices, Target};
-use kubernetes::labels::{Role, set_role};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceState, Slices};
+use kubernetes::labels::{RoleLabel, set_role};
 use kubernetes::pods::PodFacts;
 use kubernetes::watch::Lookup;
 use kubernetes::{Calls, FieldManager};
 use tokio::task::JoinHandle;
 
 use super::last_failover::FailoverObserver;
-use crate::config::Config;
-use crate::peers::Notes;
+use crate::config::AgentConfig;
+use crate::peers::MemberNotes;
 use desired::{DesiredRoutes, ServingLeader};
 use leaderless_status::{LeaderlessStatus, ProblemsByMember};
 use own_pod::PodIdentity;
@@ -61,7 +61,7 @@ pub(crate) struct RoutePublisher {
     failovers: FailoverObserver,
     stored_failover: StoredFailover,
     /// The notes of each member for the status, including this member's.
-    notes: BTreeMap<MemberName, Notes>,
+    notes: BTreeMap<MemberName, MemberNotes>,
 }
 
 /// What this leader has written in its epoch.
@@ -70,7 +70,7 @@ struct WrittenInEpoch {
     epoch: Epoch,
     /// When the gate was first seen open with `pgwrite` pointing here.
     since: Instant,
-    labels: BTreeMap<String, (String, Role, Instant)>,
+    labels: BTreeMap<String, (String, RoleLabel, Instant)>,
     status: Option<api::PostgresClusterStatus>,
 }
 
@@ -87,15 +87,15 @@ enum StoredFailover {
 enum CompletedCall {
     WriteSlice(Epoch),
     Retraction,
-    ReadSlice(Epoch, Vec<Target>),
-    Label { epoch: Epoch, pod: String, uid: String, role: Role },
+    ReadSlice(Epoch, Vec<EndpointTarget>),
+    Label { epoch: Epoch, pod: String, uid: String, role: RoleLabel },
     StoredFailover(Option<api::LastFailover>),
     Problems(ProblemsByMember),
     Status(Epoch, Box<api::PostgresClusterStatus>),
 }
 
 impl RoutePublisher {
-    pub(crate) fn new(config: &Config, boot: Boot, calls: Calls, watches: kube::Client) -> Self {
+    pub(crate) fn new(config: &AgentConfig, boot: Boot, calls: Calls, watches: kube::Client) -> Self {
         let slices = Slices::new(calls.clone(), FieldManager::AGENT);
         let own_pod = PodIdentity {
             cluster: config.cluster.clone(),
@@ -137,8 +137,8 @@ impl RoutePublisher {
     pub(crate) fn set_notes(
         &mut self,
         own: &MemberName,
-        notes: Notes,
-        mut others: BTreeMap<MemberName, Notes>,
+        notes: MemberNotes,
+        mut others: BTreeMap<MemberName, MemberNotes>,
     ) {
         others.insert(own.clone(), notes);
         self.notes = others;
@@ -267,16 +267,16 @@ impl RoutePublisher {
             return;
         }
         let label = pods.values().find_map(|pod| {
-            let role = if pod.uid == self.own_pod.pod_uid { Role::Master } else { Role::Replica };
+            let role = if pod.uid == self.own_pod.pod_uid { RoleLabel::Master } else { RoleLabel::Replica };
             let wrong = pod.role != Some(role) && !self.was_just_labelled(pod, role, now) && !pod.finished;
             wrong.then(|| (pod.name.clone(), pod.uid.clone(), role))
         });
         // The leader's own label comes first, because users look for it.
         let own = pods
             .get(&self.own_pod.pod)
-            .filter(|pod| pod.uid == self.own_pod.pod_uid && pod.role != Some(Role::Master))
-            .filter(|pod| !self.was_just_labelled(pod, Role::Master, now))
-            .map(|pod| (pod.name.clone(), pod.uid.clone(), Role::Master));
+            .filter(|pod| pod.uid == self.own_pod.pod_uid && pod.role != Some(RoleLabel::Master))
+            .filter(|pod| !self.was_just_labelled(pod, RoleLabel::Master, now))
+            .map(|pod| (pod.name.clone(), pod.uid.clone(), RoleLabel::Master));
         if let Some((pod, uid, role)) = own.or(label) {
             let (calls, namespace) = (self.calls.clone(), self.own_pod.namespace.clone());
             self.spawn_call("label", async move {
@@ -348,7 +348,7 @@ impl RoutePublisher {
     }
 
     /// Whether this pod got this label so recently that the watch may not show it yet.
-    fn was_just_labelled(&self, pod: &PodFacts, role: Role, now: Instant) -> bool {
+    fn was_just_labelled(&self, pod: &PodFacts, role: RoleLabel, now: Instant) -> bool {
         self.written
             .labels
             .get(&pod.name)
@@ -362,11 +362,11 @@ impl RoutePublisher {
 
 async fn publish(
     slices: &Slices,
-    route: &kubernetes::endpoint_slices::Route,
+    route: &kubernetes::endpoint_slices::SliceRoute,
     families: &[IpFamily],
     epoch: Epoch,
     boot: Boot,
-    targets: &[Target],
+    targets: &[EndpointTarget],
 ) -> anyhow::Result<()> {
     for family in families {
         if let Published::Superseded { by } = slices.publish(route, *family, epoch, boot, targets).await? {

@@ -44,7 +44,7 @@ use super::stopped_server_cache::StoppedServerCache;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
 use super::wakeups::Wakeups;
 use super::{Driver, archiving, postmaster_watchdog, promise, volume_monitor};
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::http::{Findings, StatusHandle};
 use crate::peers::Channel;
 use crate::postmaster::Postmaster;
@@ -56,7 +56,7 @@ const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 impl Driver {
     /// Starts all tasks of the driver except its main loop.
     pub(super) async fn start(
-        config: Config,
+        config: AgentConfig,
         api_server: Origin,
         postmaster: Postmaster,
         channel: Channel,

@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-use crate::peers::Notes;
+use crate::peers::MemberNotes;
 
 /// The limit that the CRD's schema sets for directories of diverged WAL.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
@@ -31,16 +31,16 @@ pub struct Findings {
 
 impl Findings {
     /// Returns the findings that are sent to the peers. The leader writes them to the resource's status.
-    pub(crate) fn notes(&self, problem: Option<String>) -> Notes {
+    pub(crate) fn notes(&self, problem: Option<String>) -> MemberNotes {
         let kept = |kept: &DivergedWal| api::KeptWal {
             path: kept.path.clone(),
             bytes: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
         };
-        Notes {
+        MemberNotes {
             diverged_wal: self.diverged_wal.iter().take(MAX_DIVERGED_WAL_ENTRIES).map(kept).collect(),
             problem,
             passwords_differ: self.passwords_differ.clone(),
-            ..Notes::default()
+            ..MemberNotes::default()
         }
     }
 }

@@ -12,7 +12,7 @@ use postgres::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::{Metric, Registry};
-use telemetry::metrics::Metrics;
+use telemetry::metrics::MetricsRegistry;
 
 use super::findings::Findings;
 
@@ -88,12 +88,12 @@ pub struct AgentMetrics {
     requests: Family<RequestLabels, Counter>,
     starts: Counter,
     elections: Counter,
-    registry: Arc<Metrics>,
+    registry: Arc<MetricsRegistry>,
 }
 
 impl Default for AgentMetrics {
     fn default() -> Self {
-        let mut metrics = Metrics::new("agent", env!("CARGO_PKG_VERSION"));
+        let mut metrics = MetricsRegistry::new("agent", env!("CARGO_PKG_VERSION"));
         let agent = metrics.registry_mut().sub_registry_with_prefix("agent");
         let mut gauge = |name, help| register::<Gauge>(agent, name, help);
         Self {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use wire::{Answer, Question};
+use wire::{LostRecordReply, Question};
 
 use super::{Shared, message::Message, trust::trust_changed};
 use crate::clock;
@@ -103,7 +103,7 @@ async fn send_answer(
     shared: &Shared,
 ) -> io::Result<()> {
     let Question::LostRecord = question;
-    let frame = wire::frame::encode(&Answer { kept: shared.lost_record.fresh(clock::now()) })?;
+    let frame = wire::frame::encode(&LostRecordReply { kept: shared.lost_record.fresh(clock::now()) })?;
     timeout(WRITE_TIMEOUT, async {
         to.write_all(&frame).await?;
         to.shutdown().await

@@ -4,14 +4,14 @@
 use ha::Announcement;
 use serde::{Deserialize, Serialize};
 
-use super::notes::Notes;
+use super::notes::MemberNotes;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Message {
     #[serde(flatten)]
     pub(super) announcement: Announcement,
     #[serde(flatten)]
-    pub(super) notes: Notes,
+    pub(super) notes: MemberNotes,
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Information about a member for users. Elections do not use it, so it is not part of the announcement.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Notes {
+pub struct MemberNotes {
     /// Diverged WAL that the member keeps aside (§4 step 10).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_wal: Vec<api::KeptWal>,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha::{Announcement, Boot, Echo, Instant, MemberName, Peer};
 
-use super::notes::Notes;
+use super::notes::MemberNotes;
 
 /// Maximum number of names in the table. It limits memory and is far above any cluster's size.
 const MAX_MEMBERS: usize = 128;
@@ -28,7 +28,7 @@ pub(super) struct PeerTable {
 #[derive(Debug)]
 struct PeerEntry {
     peer: Peer,
-    notes: Notes,
+    notes: MemberNotes,
     connection: u64,
 }
 
@@ -65,7 +65,7 @@ impl PeerTable {
             if self.entries.len() < MAX_MEMBERS {
                 let peer =
                     Peer { announcement: received, heard_at: now, confirmed_at: echoed, refused: false };
-                self.entries.insert(name, PeerEntry { peer, notes: Notes::default(), connection });
+                self.entries.insert(name, PeerEntry { peer, notes: MemberNotes::default(), connection });
                 return true;
             }
             return false;
@@ -84,13 +84,13 @@ impl PeerTable {
 
     /// Stores notes if they arrived over the member's current connection. Notes never wake the main loop,
     /// because no decision depends on them.
-    pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: Notes) {
+    pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: MemberNotes) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.connection == connection) {
             entry.notes = notes;
         }
     }
 
-    pub(super) fn notes(&self) -> BTreeMap<MemberName, Notes> {
+    pub(super) fn notes(&self) -> BTreeMap<MemberName, MemberNotes> {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.notes.clone())).collect()
     }
 
@@ -162,9 +162,9 @@ mod tests {
         assert!(table.receive(1, announcement_of(1, 10), Instant(100)));
         assert!(table.receive(2, announcement_of(2, 3), Instant(110)), "a new boot, whatever its clock");
         assert!(!table.receive(1, announcement_of(1, 500), Instant(120)));
-        let kept = |bytes| Notes {
+        let kept = |bytes| MemberNotes {
             diverged_wal: vec![api::KeptWal { path: "kept".into(), bytes }],
-            ..Notes::default()
+            ..MemberNotes::default()
         };
         table.receive_notes(2, &name("pg-1"), kept(2));
         table.receive_notes(1, &name("pg-1"), kept(1));

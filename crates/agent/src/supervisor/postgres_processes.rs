@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::child_log::ChildLog;
 use super::processes::{self, ProcessOrigin, ProcessTable, RootPids, ServerMark};
 use crate::clock;
-use crate::control::{PostmasterSignal, StartCommand};
+use crate::control::{PostmasterCommand, PostmasterSignal};
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(5);
 /// How many consecutive scans must find nothing. A single scan can miss a process that forks meanwhile.
@@ -85,7 +85,7 @@ impl PostgresProcesses {
         }
     }
 
-    pub(super) fn start(&mut self, command: &StartCommand, log: &ChildLog) -> io::Result<u32> {
+    pub(super) fn start(&mut self, command: &PostmasterCommand, log: &ChildLog) -> io::Result<u32> {
         let child = Command::new(&command.program)
             .args(&command.args)
             .env_clear()

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent::control::StartCommand;
+use agent::control::PostmasterCommand;
 use agent::postmaster::{LoopProgress, Postmaster, PostmasterError, PostmasterState};
 use rustix::process::{Signal, kill_process};
 
@@ -19,12 +19,12 @@ fn run() {
     std::process::exit(0);
 }
 
-fn command() -> StartCommand {
+fn command() -> PostmasterCommand {
     let dir = PathBuf::from(std::env::var("DIR").unwrap());
     let args =
         std::env::var("ARGS").map(|args| args.split(' ').map(str::to_owned).collect()).unwrap_or_default();
     let program = std::env::var("PROGRAM").map_or_else(|_| dir.join("postgres"), PathBuf::from);
-    StartCommand { program, args, cwd: dir.join("pgdata") }
+    PostmasterCommand { program, args, cwd: dir.join("pgdata") }
 }
 
 async fn play(scene: &str) {

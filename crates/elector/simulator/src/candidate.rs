@@ -1,7 +1,7 @@
 //! Connects the real [`Candidate`] state machine to the simulated clock and API server.
 
 use ha::Version;
-use ha::election::{Answer, Candidate, Next, Record, Request};
+use ha::election::{Candidate, ElectionAnswer, ElectionRecord, Next, Request};
 
 use crate::api_server::{LeaseRequest, LeaseResponse, StoredLease};
 use crate::clock::LocalTime;
@@ -73,11 +73,11 @@ impl SimulatedCandidate {
             },
         };
         let answer = match response {
-            LeaseResponse::Found(stored) => Answer::Found(record(&stored)),
-            LeaseResponse::Missing => Answer::Missing,
-            LeaseResponse::Written(version) => Answer::Written(Version(version.to_string())),
-            LeaseResponse::Conflict => Answer::Lost,
-            LeaseResponse::Unknown => Answer::Unknown,
+            LeaseResponse::Found(stored) => ElectionAnswer::Found(record(&stored)),
+            LeaseResponse::Missing => ElectionAnswer::Missing,
+            LeaseResponse::Written(version) => ElectionAnswer::Written(Version(version.to_string())),
+            LeaseResponse::Conflict => ElectionAnswer::Lost,
+            LeaseResponse::Unknown => ElectionAnswer::Unknown,
         };
         let (started, now) = (self.clock(started), self.clock(now));
         self.candidate.answered(&request, started, answer, now);
@@ -109,6 +109,6 @@ impl SimulatedCandidate {
     }
 }
 
-fn record(stored: &StoredLease) -> Record {
-    Record { version: Version(stored.version.to_string()), content: stored.content.clone() }
+fn record(stored: &StoredLease) -> ElectionRecord {
+    ElectionRecord { version: Version(stored.version.to_string()), content: stored.content.clone() }
 }

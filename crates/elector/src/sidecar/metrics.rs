@@ -10,7 +10,7 @@ use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
 };
-use telemetry::metrics::Metrics;
+use telemetry::metrics::MetricsRegistry;
 
 use super::election_status::ElectionStatus;
 
@@ -24,7 +24,7 @@ struct ElectorRequestLabels {
 /// The sidecar's counters and gauges. Clones share them.
 #[derive(Debug, Clone)]
 pub struct ElectorMetrics {
-    registry: Arc<Metrics>,
+    registry: Arc<MetricsRegistry>,
     leader: Gauge,
     epoch: Gauge,
     stale: Gauge,
@@ -38,7 +38,7 @@ pub struct ElectorMetrics {
 
 impl Default for ElectorMetrics {
     fn default() -> Self {
-        let mut metrics = Metrics::new("elector", env!("CARGO_PKG_VERSION"));
+        let mut metrics = MetricsRegistry::new("elector", env!("CARGO_PKG_VERSION"));
         let elector = metrics.registry_mut().sub_registry_with_prefix("elector");
         let mut gauge = |name: &str, help: &str| {
             let gauge = Gauge::default();

@@ -14,7 +14,7 @@ use k8s_openapi::{
 use kubernetes::{
     Calls,
     apply::FieldManager,
-    endpoint_slices::{IpFamily, Published, Route, Slices, Target},
+    endpoint_slices::{EndpointTarget, IpFamily, Published, SliceRoute, Slices},
 };
 
 use crate::{elector::ElectorHandle, lead::Lead};
@@ -30,7 +30,7 @@ pub struct ServicePointer {
     /// The Service's name.
     pub service: String,
     /// This pod.
-    pub target: Target,
+    pub target: EndpointTarget,
 }
 
 impl ServicePointer {
@@ -58,7 +58,7 @@ impl ServicePointer {
     async fn publish_while_leading(
         &self,
         slices: &Slices,
-        route: &Route,
+        route: &SliceRoute,
         lead: &mut Lead,
         boot: Boot,
         retry: Duration,
@@ -102,7 +102,7 @@ impl ServicePointer {
         families
     }
 
-    async fn wait_for_route(&self, calls: &Calls, retry: Duration) -> Route {
+    async fn wait_for_route(&self, calls: &Calls, retry: Duration) -> SliceRoute {
         let mut is_reported = false;
         loop {
             match self.read_route(calls).await {
@@ -117,7 +117,7 @@ impl ServicePointer {
         }
     }
 
-    async fn read_route(&self, calls: &Calls) -> anyhow::Result<Route> {
+    async fn read_route(&self, calls: &Calls) -> anyhow::Result<SliceRoute> {
         let service = calls
             .get::<Service>(&self.namespace, &self.service)
             .await
@@ -128,7 +128,7 @@ impl ServicePointer {
 }
 
 /// The route of a Service, which must have no selector and exactly one port.
-fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<Route> {
+fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<SliceRoute> {
     let spec = service.spec.clone().unwrap_or_default();
     anyhow::ensure!(
         spec.selector.is_none_or(|selector| selector.is_empty()),
@@ -145,7 +145,7 @@ fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<Ro
         None => port.port,
     };
     let uid = service.metadata.uid.clone().context("the Service has no UID")?;
-    Ok(Route {
+    Ok(SliceRoute {
         namespace: namespace.to_owned(),
         service: name.to_owned(),
         port_name: port.name.clone().unwrap_or_default(),
@@ -162,8 +162,8 @@ fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<Ro
 }
 
 /// This pod as an endpoint.
-pub fn own_target(pod: &str, uid: &str, addresses: &[IpAddr], node: &str) -> Target {
-    Target {
+pub fn own_target(pod: &str, uid: &str, addresses: &[IpAddr], node: &str) -> EndpointTarget {
+    EndpointTarget {
         pod: pod.to_owned(),
         uid: uid.to_owned(),
         addresses: addresses.to_vec(),
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn of(spec: &serde_json::Value) -> anyhow::Result<Route> {
+    fn of(spec: &serde_json::Value) -> anyhow::Result<SliceRoute> {
         let service = json!({"metadata": {"name": "web", "uid": "u"}, "spec": spec});
         route_of("shop", "web", &serde_json::from_value(service).unwrap())
     }

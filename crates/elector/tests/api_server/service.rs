@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 use kubernetes::FieldManager;
-use kubernetes::endpoint_slices::{IpFamily, Published, Route, Slices, Target};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceRoute, Slices};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -82,7 +82,7 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
 
     // Replay writes that the former leader could have had in flight: one with its old epoch, and one on the
     // version of the slice that it had read.
-    let route = Route {
+    let route = SliceRoute {
         namespace: world.namespace.clone(),
         service: "web".to_owned(),
         port_name: "http".to_owned(),
@@ -96,7 +96,7 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
         },
         labels: std::collections::BTreeMap::new(),
     };
-    let late = Target {
+    let late = EndpointTarget {
         pod: "web-0".to_owned(),
         uid: "uid-of-web-0".to_owned(),
         addresses: vec!["10.9.0.1".parse().unwrap()],

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::record::{Answer, Candidacy, Content, Next, Record, Request};
+use super::record::{Candidacy, Content, ElectionAnswer, ElectionRecord, Next, Request};
 use super::times::Times;
 use crate::rules::{Rule, Rules};
 use crate::types::Instant;
@@ -21,7 +21,7 @@ enum LeaseState {
     Nothing,
     Missing,
     Record {
-        record: Record,
+        record: ElectionRecord,
         /// When this candidate first saw the Lease's last renewal or its release.
         since: Instant,
         /// This candidate created the Lease and may take it at once. Set only when a simulator switches
@@ -42,7 +42,7 @@ pub enum NotInOffice {
 /// The Lease as a candidate last saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen<'a> {
-    pub record: &'a Record,
+    pub record: &'a ElectionRecord,
     /// When the holder counts as gone unless it renews. `None` if the Lease has no holder.
     pub expires: Option<Instant>,
 }
@@ -73,7 +73,7 @@ pub struct Candidate {
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest renewal count ever seen. It keeps [`Record::stamp`] unique, even across a deletion.
+    /// The highest renewal count ever seen. It keeps [`ElectionRecord::stamp`] unique, even across a deletion.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
@@ -209,7 +209,7 @@ impl Candidate {
         self.wait_until(self.abstains_until.filter(|until| *until > now), now)
     }
 
-    fn renew_or_release(&self, record: &Record, now: Instant) -> Next {
+    fn renew_or_release(&self, record: &ElectionRecord, now: Instant) -> Next {
         let replace = |content| Next::Ask(Request::Replace { on: record.version.clone(), content });
         if self.abstains(now) || self.priority == 0 {
             return replace(self.content_without_holder(record));
@@ -229,7 +229,13 @@ impl Candidate {
         replace(Content { epoch: Some(self.epoch), ..self.content_as_holder(Some(record)) })
     }
 
-    fn take_or_wait(&self, record: &Record, since: Instant, created_here: bool, now: Instant) -> Next {
+    fn take_or_wait(
+        &self,
+        record: &ElectionRecord,
+        since: Instant,
+        created_here: bool,
+        now: Instant,
+    ) -> Next {
         let content = &record.content;
         let mut due = since.after(self.stagger(record));
         if content.holder.is_some() {
@@ -281,17 +287,17 @@ impl Candidate {
 
     /// Whether the Lease may have been recreated or restored: it was never held, or its epoch is older than
     /// one seen before.
-    fn may_be_recreated(&self, record: &Record) -> bool {
+    fn may_be_recreated(&self, record: &ElectionRecord) -> bool {
         record.content.epoch.is_none_or(|epoch| epoch < self.highest)
     }
 
-    fn ttl_of(&self, record: &Record) -> Duration {
+    fn ttl_of(&self, record: &ElectionRecord) -> Duration {
         let recorded = record.content.ttl.filter(|_| self.rules.hold(Rule::RecordTtl));
         recorded.unwrap_or(self.times.ttl)
     }
 
     /// How long this candidate lets better ones go first.
-    fn stagger(&self, record: &Record) -> Duration {
+    fn stagger(&self, record: &ElectionRecord) -> Duration {
         let better = record.content.candidates.iter().filter(|(identity, other)| {
             other.priority > self.priority && record.content.holder.as_ref() != Some(identity)
         });
@@ -307,7 +313,7 @@ impl Candidate {
         self.abstains_until.is_some_and(|until| now < until)
     }
 
-    fn is_mine(&self, record: &Record) -> bool {
+    fn is_mine(&self, record: &ElectionRecord) -> bool {
         record.content.holder.as_deref() == Some(self.me.as_str())
     }
 
@@ -316,7 +322,7 @@ impl Candidate {
     }
 
     /// An epoch above every one that this record, this candidate or a deleted Lease of this name ever had.
-    fn next_epoch(&self, record: &Record) -> u64 {
+    fn next_epoch(&self, record: &ElectionRecord) -> u64 {
         if !self.rules.hold(Rule::EpochGrows) {
             return record.content.epoch.unwrap_or(1);
         }
@@ -327,7 +333,7 @@ impl Candidate {
     }
 
     /// The content with this candidate as its holder. The caller sets the epoch.
-    fn content_as_holder(&self, record: Option<&Record>) -> Content {
+    fn content_as_holder(&self, record: Option<&ElectionRecord>) -> Content {
         let before = record.map(|record| &record.content);
         let mut candidates = before.map(|before| before.candidates.clone()).unwrap_or_default();
         let again = before.is_some_and(|before| before.holder.as_ref() == Some(&self.me));
@@ -348,7 +354,7 @@ impl Candidate {
         }
     }
 
-    fn content_without_holder(&self, record: &Record) -> Content {
+    fn content_without_holder(&self, record: &ElectionRecord) -> Content {
         let mut content = record.content.clone();
         content.holder = None;
         content.renewal = content.renewal.wrapping_add(1);
@@ -417,7 +423,7 @@ impl Candidate {
     }
 
     /// Handles a watch event. Events may arrive late, but never out of order.
-    pub fn observed(&mut self, record: Record, now: Instant) {
+    pub fn observed(&mut self, record: ElectionRecord, now: Instant) {
         let later = match &self.known {
             LeaseState::Nothing => true,
             // The event may be from before the deletion.
@@ -448,14 +454,14 @@ impl Candidate {
     }
 
     /// Handles the outcome of `request`, which was sent at `started`.
-    pub fn answered(&mut self, request: &Request, started: Instant, answer: Answer, now: Instant) {
+    pub fn answered(&mut self, request: &Request, started: Instant, answer: ElectionAnswer, now: Instant) {
         if let Request::Create(content) | Request::Replace { content, .. } = request {
             // The request may have taken effect, so the next attempt needs another stamp, even on a new
             // Lease.
             self.last_renewal = self.last_renewal.max(content.renewal);
         }
         match (answer, request) {
-            (Answer::Found(record), Request::Read) => {
+            (ElectionAnswer::Found(record), Request::Read) => {
                 let known = match &self.known {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
@@ -467,20 +473,25 @@ impl Candidate {
                     self.learn_record(record, started, now, false);
                 }
             }
-            (Answer::Missing, Request::Read) => {
+            (ElectionAnswer::Missing, Request::Read) => {
                 (self.known, self.learned_at) = (LeaseState::Missing, now);
                 self.confirmed = self.confirmed.max(Some(started));
                 (self.must_read, self.failures) = (false, 0);
             }
-            (Answer::Written(version), Request::Create(content) | Request::Replace { content, .. }) => {
+            (
+                ElectionAnswer::Written(version),
+                Request::Create(content) | Request::Replace { content, .. },
+            ) => {
                 let made = matches!(request, Request::Create(_));
-                self.handle_written(Record { version, content: content.clone() }, started, now, made);
+                self.handle_written(ElectionRecord { version, content: content.clone() }, started, now, made);
             }
-            (Answer::Lost, Request::Replace { content, .. }) => self.handle_conflict(content, started, now),
-            (Answer::Lost, _) => self.must_read = true,
+            (ElectionAnswer::Lost, Request::Replace { content, .. }) => {
+                self.handle_conflict(content, started, now);
+            }
+            (ElectionAnswer::Lost, _) => self.must_read = true,
             (answer, _) => {
                 let prolongs = !self.rules.hold(Rule::UnknownProlongsNothing)
-                    && answer == Answer::Unknown
+                    && answer == ElectionAnswer::Unknown
                     && self.leads(now);
                 if prolongs {
                     self.acts_until = Some(started.after(self.times.deadline));
@@ -516,7 +527,7 @@ impl Candidate {
         (self.times.retry * 2_u32.saturating_pow(self.failures.min(8))).min(self.times.renew)
     }
 
-    fn learn_record(&mut self, record: Record, confirmed: Instant, now: Instant, made: bool) {
+    fn learn_record(&mut self, record: ElectionRecord, confirmed: Instant, now: Instant, made: bool) {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
@@ -556,7 +567,7 @@ impl Candidate {
         self.known = LeaseState::Record { record, since, created_here };
     }
 
-    fn handle_written(&mut self, record: Record, started: Instant, now: Instant, made: bool) {
+    fn handle_written(&mut self, record: ElectionRecord, started: Instant, now: Instant, made: bool) {
         let newer = match &self.known {
             LeaseState::Record { record: known, .. } => known.number() > record.number(),
             _ => false,

@@ -34,12 +34,12 @@ pub struct Content {
 
 /// The Lease, from a read or a watch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Record {
+pub struct ElectionRecord {
     pub version: Version,
     pub content: Content,
 }
 
-impl Record {
+impl ElectionRecord {
     /// The version as a number, if it is one. Versions of one Kubernetes kind grow, even across deletions.
     pub(super) fn number(&self) -> Option<u64> {
         self.version.0.parse().ok()
@@ -73,8 +73,8 @@ pub enum Request {
 
 /// The outcome of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Answer {
-    Found(Record),
+pub enum ElectionAnswer {
+    Found(ElectionRecord),
     /// A read or a replacement found no Lease.
     Missing,
     /// The write succeeded and created this version.

@@ -4,7 +4,10 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use super::{Answer, Candidacy, Candidate, Content, InvalidTimes, Next, NotInOffice, Record, Request, Times};
+use super::{
+    Candidacy, Candidate, Content, ElectionAnswer, ElectionRecord, InvalidTimes, Next, NotInOffice, Request,
+    Times,
+};
 use crate::rules::{Rule, Rules};
 use crate::types::{Instant, Version};
 
@@ -31,23 +34,25 @@ fn times_that_do_not_fit_are_refused() {
 /// The Lease as the API server keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Register {
-    record: Option<Record>,
+    record: Option<ElectionRecord>,
     writes: u64,
 }
 
 impl Register {
-    fn land(&mut self, request: &Request) -> Answer {
+    fn land(&mut self, request: &Request) -> ElectionAnswer {
         let content = match (request, &self.record) {
-            (Request::Read, Some(record)) => return Answer::Found(record.clone()),
-            (Request::Read | Request::Replace { .. }, None) => return Answer::Missing,
-            (Request::Create(_), Some(_)) => return Answer::Lost,
-            (Request::Replace { on, .. }, Some(record)) if *on != record.version => return Answer::Lost,
+            (Request::Read, Some(record)) => return ElectionAnswer::Found(record.clone()),
+            (Request::Read | Request::Replace { .. }, None) => return ElectionAnswer::Missing,
+            (Request::Create(_), Some(_)) => return ElectionAnswer::Lost,
+            (Request::Replace { on, .. }, Some(record)) if *on != record.version => {
+                return ElectionAnswer::Lost;
+            }
             (Request::Create(content), None) | (Request::Replace { content, .. }, Some(_)) => content,
         };
         self.writes += 1;
         let version = Version((self.writes + 1).to_string());
-        self.record = Some(Record { version: version.clone(), content: content.clone() });
-        Answer::Written(version)
+        self.record = Some(ElectionRecord { version: version.clone(), content: content.clone() });
+        ElectionAnswer::Written(version)
     }
 }
 
@@ -55,7 +60,7 @@ impl Register {
 enum Call {
     None,
     Sent(Request, Instant),
-    Landed(Request, Instant, Answer),
+    Landed(Request, Instant, ElectionAnswer),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -97,7 +102,7 @@ impl SearchState {
         Self {
             now: 0,
             register: Register {
-                record: Some(Record { version: Version("1".into()), content: released }),
+                record: Some(ElectionRecord { version: Version("1".into()), content: released }),
                 writes: 0,
             },
             candidates: names.iter().map(|name| Candidate::new(*name, times).with_rules(rules)).collect(),
@@ -178,11 +183,11 @@ impl SearchState {
                     push(&|world| {
                         world.calls[i] = Call::None;
                         world.late[i] = (bounds.late && i == 0).then(|| request.clone());
-                        world.candidates[i].answered(request, *started, Answer::Unknown, now);
+                        world.candidates[i].answered(request, *started, ElectionAnswer::Unknown, now);
                     });
                 }
                 Call::Landed(request, started, answer) => {
-                    for answer in [answer.clone(), Answer::Unknown] {
+                    for answer in [answer.clone(), ElectionAnswer::Unknown] {
                         push(&|world| {
                             world.calls[i] = Call::None;
                             world.candidates[i].answered(request, *started, answer.clone(), now);
@@ -265,8 +270,8 @@ fn held(by: &str, epoch: u64, renewal: u64, ttl: Duration) -> Content {
     Content { holder: Some(by.into()), epoch: Some(epoch), renewal, ttl: Some(ttl), ..Content::default() }
 }
 
-fn found(version: u64, content: Content) -> Record {
-    Record { version: Version(version.to_string()), content }
+fn found(version: u64, content: Content) -> ElectionRecord {
+    ElectionRecord { version: Version(version.to_string()), content }
 }
 
 fn second(n: u64) -> Instant {
@@ -279,8 +284,8 @@ fn candidate() -> Candidate {
     Candidate::new("a", Times::of_ttl(TTL).unwrap())
 }
 
-fn read(candidate: &mut Candidate, record: Option<Record>, at: Instant) {
-    let answer = record.map_or(Answer::Missing, Answer::Found);
+fn read(candidate: &mut Candidate, record: Option<ElectionRecord>, at: Instant) {
+    let answer = record.map_or(ElectionAnswer::Missing, ElectionAnswer::Found);
     candidate.answered(&Request::Read, at, answer, at);
 }
 
@@ -298,7 +303,7 @@ fn leading(at: u64) -> Candidate {
     let mut one = candidate();
     read(&mut one, Some(found(1, Content { epoch: Some(4), ..Content::default() })), second(at));
     let take = asked(&one, second(at)).unwrap();
-    one.answered(&take, second(at), Answer::Written(Version("2".into())), second(at));
+    one.answered(&take, second(at), ElectionAnswer::Written(Version("2".into())), second(at));
     assert!(one.leads(second(at)));
     one
 }
@@ -309,7 +314,7 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     read(&mut one, None, second(0));
     let create = asked(&one, second(0)).unwrap();
     assert_eq!(create, Request::Create(Content::default()), "held by nobody");
-    one.answered(&create, second(0), Answer::Written(Version("70".into())), second(0));
+    one.answered(&create, second(0), ElectionAnswer::Written(Version("70".into())), second(0));
     for now in [4, 9] {
         read(&mut one, Some(found(70, Content::default())), second(now));
         assert_eq!(asked(&one, second(now)), None, "at {now}");
@@ -319,7 +324,7 @@ fn a_missing_lease_is_waited_for_as_a_silent_holder_is() {
     one.answered(
         &Request::Replace { on, content },
         second(11),
-        Answer::Written(Version("71".into())),
+        ElectionAnswer::Written(Version("71".into())),
         second(12),
     );
     assert_eq!(one.acts_until(), Some(second(19)), "counted from the start of the request");
@@ -333,7 +338,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     read(&mut one, None, second(0));
     read(&mut one, None, second(20));
     let create = asked(&one, second(20)).unwrap();
-    one.answered(&create, second(20), Answer::Written(Version("70".into())), second(20));
+    one.answered(&create, second(20), ElectionAnswer::Written(Version("70".into())), second(20));
     assert_eq!(asked(&one, second(20)), None);
 }
 
@@ -374,7 +379,7 @@ fn each_attempt_is_another_renewal() {
     let mut one = leading(0);
     read(&mut one, None, second(1));
     let first = asked(&one, second(1)).unwrap();
-    one.answered(&first, second(1), Answer::Unknown, second(2));
+    one.answered(&first, second(1), ElectionAnswer::Unknown, second(2));
     read(&mut one, None, second(3));
     let Some(Request::Create(second)) = asked(&one, second(3)) else { panic!() };
     let Request::Create(first) = first else { panic!() };
@@ -396,7 +401,7 @@ fn an_unknown_answer_prolongs_nothing_and_a_released_lease_is_free_at_once() {
     let mut one = leading(0);
     assert_eq!((one.acts_until(), one.epoch()), (Some(second(8)), 5));
     let renew = asked(&one, second(4)).unwrap();
-    one.answered(&renew, second(4), Answer::Unknown, second(5));
+    one.answered(&renew, second(4), ElectionAnswer::Unknown, second(5));
     assert_eq!(one.acts_until(), Some(second(8)));
     assert_eq!(asked(&one, second(6)), Some(Request::Read));
     let landed = found(3, held("a", 5, 2, TTL));
@@ -412,7 +417,7 @@ fn an_unknown_answer_prolongs_nothing_and_a_released_lease_is_free_at_once() {
 fn a_conflict_is_read_again_before_it_is_believed() {
     let mut one = leading(0);
     let renew = asked(&one, second(4)).unwrap();
-    one.answered(&renew, second(4), Answer::Lost, second(4));
+    one.answered(&renew, second(4), ElectionAnswer::Lost, second(4));
     assert!(one.leads(second(4)), "it may be its own earlier success");
     assert_eq!(asked(&one, second(4)), Some(Request::Read));
     read(&mut one, Some(found(4, held("b", 6, 1, TTL))), second(4));
@@ -453,7 +458,7 @@ fn an_event_that_comes_late_changes_nothing() {
 fn a_term_that_lapsed_is_followed_by_another_with_its_own_epoch() {
     let mut one = leading(0);
     let renew = asked(&one, second(7)).unwrap();
-    one.answered(&renew, second(7), Answer::Written(Version("3".into())), second(9));
+    one.answered(&renew, second(7), ElectionAnswer::Written(Version("3".into())), second(9));
     assert!(!one.leads(second(9)), "its deadline passed at 8 s");
     let Some(Request::Replace { content, .. }) = asked(&one, second(9)) else { panic!() };
     assert_eq!(content.epoch, Some(6));

@@ -1,6 +1,8 @@
 //! Tests the writes of EndpointSlices against a mocked API server.
 
-use super::{IpFamily, MANAGED_BY, MANAGED_BY_LABEL, Published, Route, SERVICE_LABEL, Slices, Target};
+use super::{
+    EndpointTarget, IpFamily, MANAGED_BY, MANAGED_BY_LABEL, Published, SERVICE_LABEL, SliceRoute, Slices,
+};
 use crate::{
     FieldManager,
     mock::{MockRequest, MockResponse, MockStore, RequestLog, mock_calls_with_store},
@@ -15,8 +17,8 @@ use std::{
 
 const PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices/pgwrite-ipv4";
 
-fn route() -> Route {
-    Route {
+fn route() -> SliceRoute {
+    SliceRoute {
         namespace: "shop".into(),
         service: "pgwrite".into(),
         port_name: "postgres".into(),
@@ -32,8 +34,8 @@ fn route() -> Route {
     }
 }
 
-fn pod(ordinal: u8) -> Target {
-    Target {
+fn pod(ordinal: u8) -> EndpointTarget {
+    EndpointTarget {
         pod: format!("pg-{ordinal}"),
         uid: format!("pod-{ordinal}"),
         addresses: vec![[10, 0, 0, ordinal].into()],

@@ -6,7 +6,7 @@
 
 use ha::{
     Version,
-    election::{Candidacy, Content, Record},
+    election::{Candidacy, Content, ElectionRecord},
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -42,7 +42,7 @@ pub(super) fn version(lease: &Lease) -> Version {
 }
 
 /// Reads the state from a Lease. An unreadable annotation counts as a missing one.
-pub(super) fn read_record(lease: &Lease) -> Record {
+pub(super) fn read_record(lease: &Lease) -> ElectionRecord {
     let annotation = annotation(lease);
     let spec = lease.spec.clone().unwrap_or_default();
     let renewed = spec.renew_time.map_or(0, |time| time.0.as_microsecond());
@@ -64,7 +64,7 @@ pub(super) fn read_record(lease: &Lease) -> Record {
         successor: annotation.successor,
         candidates,
     };
-    Record { version: version(lease), content }
+    ElectionRecord { version: version(lease), content }
 }
 
 fn annotation(lease: &Lease) -> Annotation {

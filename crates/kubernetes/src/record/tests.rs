@@ -1,6 +1,6 @@
 //! Tests the compare-and-swap of the record against a mocked API server.
 
-use super::{Created, RecordRead, RecordStore, Snapshot, Swapped};
+use super::{Created, RecordRead, RecordSnapshot, RecordStore, Swapped};
 use crate::mock::{MockRequest, MockResponse, MockStore, RequestLog, mock_calls_with_store};
 use ha::{Epoch, LeaderId, Phase, Record, Timeline};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ fn record_store(
     (RecordStore::new(calls, "shop", "pg"), store, log)
 }
 
-async fn create_record(records: &RecordStore) -> Snapshot {
+async fn create_record(records: &RecordStore) -> RecordSnapshot {
     match records.create_uninitialised("cluster-uid", BTreeMap::new(), None).await.unwrap() {
         Created::Made(snapshot) => snapshot,
         Created::Existed(read) => panic!("{read:?}"),

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backoff::Backoff,
-    metrics::Metrics,
+    metrics::ReconcileMetrics,
     settings_entry,
     watches::{ClusterKey, ClusterMetadata},
     writes,
@@ -41,7 +41,7 @@ pub enum Error {
 pub struct BackupsContext {
     pub(super) calls: Calls,
     pub(super) events: EventRecorder,
-    pub(super) metrics: Metrics,
+    pub(super) metrics: ReconcileMetrics,
     pub(super) backoff: Backoff,
     /// The last reconciled generation of each cluster that has neither `spec.backup` nor PostgresBackups.
     /// Such a cluster is skipped until its generation changes or a PostgresBackup appears.
@@ -49,7 +49,7 @@ pub struct BackupsContext {
 }
 
 impl BackupsContext {
-    pub fn new(calls: Calls, events: EventRecorder, metrics: Metrics) -> Self {
+    pub fn new(calls: Calls, events: EventRecorder, metrics: ReconcileMetrics) -> Self {
         Self { calls, events, metrics, backoff: Backoff::default(), idle: Mutex::default() }
     }
 

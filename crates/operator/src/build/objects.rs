@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
     rbac::v1::{Role, RoleBinding},
 };
-use kubernetes::endpoint_slices::Route;
+use kubernetes::endpoint_slices::SliceRoute;
 
 use super::{
     backup,
@@ -34,7 +34,7 @@ pub struct DesiredObjects {
     /// The Service that routes to the standbys.
     pub read: Service,
     /// The EndpointSlices of `write` and `read`.
-    pub routes: [Route; 2],
+    pub routes: [SliceRoute; 2],
     pub disruption_budget: PodDisruptionBudget,
     /// `None` when the user disabled it.
     pub network_policy: Option<NetworkPolicy>,

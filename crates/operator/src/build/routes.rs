@@ -7,26 +7,26 @@ use api::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt as _;
-use kubernetes::endpoint_slices::Route;
+use kubernetes::endpoint_slices::SliceRoute;
 
 use crate::{ownership::owner_reference, validate::cluster::ValidatedCluster};
 
 /// The routes of `pgwrite` and `pgread`, in this order.
-pub fn routes(cluster: &ValidatedCluster) -> [Route; 2] {
+pub fn routes(cluster: &ValidatedCluster) -> [SliceRoute; 2] {
     let services = [cluster.write_service(), cluster.read_service()];
     services.map(|service| route(&cluster.namespace, &cluster.name, service, cluster.owner.clone()))
 }
 
 /// Like [`routes`], but works even if the spec is refused. Returns `None` for an object without a UID.
-pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[Route; 2]> {
+pub fn routes_of_resource(cluster: &PostgresCluster) -> Option<[SliceRoute; 2]> {
     let (namespace, name) = (cluster.namespace()?, cluster.name_any());
     let owner = owner_reference(cluster)?;
     let services = [cluster.spec.services.write_name(&name), cluster.spec.services.read_name(&name)];
     Some(services.map(|service| route(&namespace, &name, service, owner.clone())))
 }
 
-fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> Route {
-    Route {
+fn route(namespace: &str, cluster: &str, service: String, owner: OwnerReference) -> SliceRoute {
+    SliceRoute {
         namespace: namespace.to_owned(),
         service,
         port_name: ports::POSTGRES_NAME.to_owned(),

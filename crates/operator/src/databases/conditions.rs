@@ -5,7 +5,7 @@ use api::{
     databases::{Applied, Kind, ObjectStatus},
 };
 use jiff::Timestamp;
-use kubernetes::conditions::{Wanted, merge};
+use kubernetes::conditions::{WantedCondition, merge};
 
 use super::resource::{Resource, ResourceRefusal};
 
@@ -63,8 +63,8 @@ pub(super) fn status(
     ObjectStatus { secret, reported, conditions }
 }
 
-fn ready(status: bool, reason: &'static str, message: String) -> Wanted {
-    Wanted::new(types::READY, status, reason, message)
+fn ready(status: bool, reason: &'static str, message: String) -> WantedCondition {
+    WantedCondition::new(types::READY, status, reason, message)
 }
 
 fn created_message(resource: &Resource, secret: Option<&str>) -> String {
@@ -77,7 +77,7 @@ fn created_message(resource: &Resource, secret: Option<&str>) -> String {
     }
 }
 
-fn waiting(kind: &str, cluster: &str, old_agents: bool) -> Wanted {
+fn waiting(kind: &str, cluster: &str, old_agents: bool) -> WantedCondition {
     let mut message = format!("the leader of {cluster} has not made this {kind} yet");
     if old_agents {
         message.push_str(
@@ -90,10 +90,10 @@ fn waiting(kind: &str, cluster: &str, old_agents: bool) -> Wanted {
     ready(false, reasons::WAITING, message)
 }
 
-fn other_password(role: &str, secret: &str) -> Wanted {
+fn other_password(role: &str, secret: &str) -> WantedCondition {
     let message = format!(
         "the role {role:?} has a password that was set by SQL, and it stays; the one in the Secret {secret} may not log in: write \
          the role's password, or a new one, under the key password of a Secret, and name that in spec.passwordSecret"
     );
-    Wanted::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message)
+    WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message)
 }

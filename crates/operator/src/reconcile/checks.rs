@@ -9,7 +9,7 @@ use kubernetes::{
     record::{RecordRead, RecordStore},
 };
 
-use super::{context::Context, election_pause, error::Error};
+use super::{context::ReconcileContext, election_pause, error::Error};
 use crate::{
     deletion, dereference,
     lost_record::{self, Restoration},
@@ -21,7 +21,7 @@ const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
 /// lets the operator delete its objects in order later.
 pub(super) async fn check_deletion(
     cluster: &PostgresCluster,
-    context: &Context,
+    context: &ReconcileContext,
 ) -> Result<Option<Action>, Error> {
     if cluster.metadata.deletion_timestamp.is_some() {
         context.election_pauses.forget(&cluster.uid().unwrap_or_default());
@@ -45,7 +45,7 @@ pub(super) async fn check_deletion(
     Ok(Some(Action::requeue(Duration::ZERO)))
 }
 
-pub(super) async fn read_record(cluster: &PostgresCluster, context: &Context) -> RecordRead {
+pub(super) async fn read_record(cluster: &PostgresCluster, context: &ReconcileContext) -> RecordRead {
     let namespace = cluster.namespace().unwrap_or_default();
     RecordStore::new(context.calls().clone(), namespace, names::lease(&cluster.name_any())).read().await
 }
@@ -57,7 +57,7 @@ pub(super) async fn read_record(cluster: &PostgresCluster, context: &Context) ->
 pub(super) async fn check_election(
     cluster: &PostgresCluster,
     record: &RecordRead,
-    context: &Context,
+    context: &ReconcileContext,
 ) -> Result<Option<Action>, Error> {
     let namespace = cluster.namespace().unwrap_or_default();
     let is_electing = election_pause::is_electing(context.calls(), &namespace, record).await;
@@ -71,7 +71,7 @@ pub(super) async fn check_election(
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,
-    context: &Context,
+    context: &ReconcileContext,
 ) -> Result<ControlFlow<Action, Option<String>>, Error> {
     if !matches!(record, RecordRead::Missing | RecordRead::Awaited(_)) {
         return Ok(ControlFlow::Continue(None));

@@ -5,25 +5,26 @@ use tokio::sync::Semaphore;
 
 use super::election_pause::ElectionPauses;
 use crate::{
-    apply::Applier, backoff::Backoff, build::network_policy::OperatorPods, config::Defaults, metrics::Metrics,
+    apply::Applier, backoff::Backoff, build::network_policy::OperatorPods, config::Defaults,
+    metrics::ReconcileMetrics,
 };
 
 /// The mutable state in here only saves work. No decision depends on it.
-pub struct Context {
+pub struct ReconcileContext {
     pub applier: Applier,
     pub events: EventRecorder,
     /// The pods of this operator, which members allow to connect.
     pub operator_pods: OperatorPods,
     pub defaults: Defaults,
-    pub metrics: Metrics,
+    pub metrics: ReconcileMetrics,
     pub backoff: Backoff,
     pub election_pauses: ElectionPauses,
     /// Limits how many clusters are reconciled at once. The controller itself has no limit, so that a new
     /// cluster gets its first status without waiting. The semaphore is closed when the operator stops.
-    pub turns: Semaphore,
+    pub reconcile_slots: Semaphore,
 }
 
-impl Context {
+impl ReconcileContext {
     pub fn calls(&self) -> &Calls {
         self.applier.calls()
     }

@@ -4,10 +4,10 @@ use api::backups::StoredBackup;
 use api::conditions::{reasons, types};
 use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
-use kubernetes::conditions::Wanted;
+use kubernetes::conditions::WantedCondition;
 
 /// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while there is a gap.
-pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
+pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<WantedCondition> {
     let Some(backup) = cluster.spec.backup.as_ref().filter(|backup| backup.is_written()) else {
         return Vec::new();
     };
@@ -29,7 +29,7 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
         findings.reduce(|all, next| format!("{all}; {next}"))
     };
     let gaps = collect(&|it| it.gap.as_ref().map(explain_gap));
-    let unhealthy = |reason, message| Wanted::new(types::BACKUP_HEALTHY, false, reason, message);
+    let unhealthy = |reason, message| WantedCondition::new(types::BACKUP_HEALTHY, false, reason, message);
     let healthy = if let Some(problems) = collect(&|it| it.problem.clone()) {
         unhealthy(reasons::BACKUP_FAILS, problems)
     } else if let Some(gaps) = gaps.clone() {
@@ -37,7 +37,7 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
     } else if let Some(damage) = collect(&|it| explain_damage(it.backups.as_ref()?)) {
         unhealthy(reasons::BACKUP_DAMAGED, damage)
     } else if let Some(unread) = collect(&|it| it.backups.is_none().then(|| UNREAD.to_owned())) {
-        Wanted::unknown(types::BACKUP_HEALTHY, reasons::UNKNOWN, unread)
+        WantedCondition::unknown(types::BACKUP_HEALTHY, reasons::UNKNOWN, unread)
     } else if let Some(empty) =
         collect(&|it| it.last_backup.is_none().then(|| "there is no backup yet".to_owned()))
     {
@@ -49,9 +49,9 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Wanted> {
                 it.last_backup.as_ref()?.finished_at.0
             ))
         });
-        Wanted::new(types::BACKUP_HEALTHY, true, reasons::BACKED_UP, last.unwrap_or_default())
+        WantedCondition::new(types::BACKUP_HEALTHY, true, reasons::BACKED_UP, last.unwrap_or_default())
     };
-    let gap = gaps.map(|gaps| Wanted::new(types::ARCHIVE_GAP, true, reasons::WAL_MISSING, gaps));
+    let gap = gaps.map(|gaps| WantedCondition::new(types::ARCHIVE_GAP, true, reasons::WAL_MISSING, gaps));
     std::iter::once(healthy).chain(gap).collect()
 }
 
@@ -91,7 +91,7 @@ mod tests {
 
     /// The conditions of a cluster with two healthy repositories, after merging `change` into the second
     /// one's report.
-    fn conditions_with(change: &Value) -> Vec<Wanted> {
+    fn conditions_with(change: &Value) -> Vec<WantedCondition> {
         let spec = |name: &str| json!({"name": name, "gcs": {"bucket": name, "credentialsSecret": "key"}});
         let last =
             json!({"name": "a", "finishedAt": "2026-12-24T00:00:00Z", "size": 1, "engineVersion": "2"});

@@ -5,7 +5,7 @@ use api::{
     parameters::hba,
 };
 use kube::ResourceExt as _;
-use kubernetes::{conditions::Wanted, nodes::NodeLookup, record::RecordRead};
+use kubernetes::{conditions::WantedCondition, nodes::NodeLookup, record::RecordRead};
 
 use super::{backup, image_conditions, inputs::StatusInputs, restore_drill};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     validate::memory,
 };
 
-pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<Wanted> {
+pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     let mut all = vec![
         ready(inputs),
         progressing(inputs),
@@ -33,7 +33,9 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<Wanted> {
     all.extend(restore_drill::passed(inputs));
     let superuser = inputs.superuser.clone();
     all.extend(
-        superuser.map(|(reason, message)| Wanted::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)),
+        superuser.map(|(reason, message)| {
+            WantedCondition::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)
+        }),
     );
     if inputs.is_stopped() {
         // No member runs, so their last reports are out of date.
@@ -41,15 +43,15 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<Wanted> {
         let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
         for type_ in of_members {
             if let Some(condition) = all.iter_mut().find(|it| it.type_ == type_) {
-                *condition = Wanted::new(type_, false, reasons::STOPPED, message);
+                *condition = WantedCondition::new(type_, false, reasons::STOPPED, message);
             }
         }
     }
     all
 }
 
-fn ready(inputs: &StatusInputs<'_>) -> Wanted {
-    let no = |reason, message: String| Wanted::new(types::READY, false, reason, message);
+fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
+    let no = |reason, message: String| WantedCondition::new(types::READY, false, reason, message);
     match &inputs.observed.objects.record {
         RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
         RecordRead::Missing | RecordRead::Awaited(_) => {
@@ -65,18 +67,18 @@ fn ready(inputs: &StatusInputs<'_>) -> Wanted {
             no(reasons::RECORD_LOST, format!("the record (Lease) is not usable: {why}"))
         }
         RecordRead::Unknown { .. } => {
-            Wanted::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
+            WantedCondition::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
         }
         RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
     }
 }
 
-fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> Wanted {
+fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCondition {
     let Some(leader) = &record.leader else { return first_primary(inputs) };
     let (facts, name, epoch) = (&inputs.observed.facts, &leader.name, record.epoch);
     if facts.writable {
         let message = format!("{name} accepts writes in epoch {epoch}");
-        return Wanted::new(types::READY, true, reasons::WRITABLE, message);
+        return WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
     }
     if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
         let next = if has_enough_voters(inputs, record) {
@@ -85,11 +87,11 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> Wanted {
             "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
         };
         let message = format!("the pod of the leader {name} is gone, {next}");
-        return Wanted::new(types::READY, false, reasons::NO_MASTER, message);
+        return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
     }
     let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
     let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
-    Wanted::new(types::READY, false, reasons::ROUTE_PENDING, message)
+    WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
 }
 
 /// Whether the ready members could satisfy every electorate (I4). In asynchronous mode any of them may be
@@ -108,7 +110,7 @@ fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
 
 /// The condition `Ready` before the cluster has data. There is no leader to summarize problems yet, so this
 /// lists the problems of all members. If there are none, it lists what the members are waiting for.
-fn first_primary(inputs: &StatusInputs<'_>) -> Wanted {
+fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     let refusal = inputs.refusal.iter().map(|(_, why)| (None, why.as_str()));
     let reported = inputs.reported_members().iter();
     let reported =
@@ -122,14 +124,14 @@ fn first_primary(inputs: &StatusInputs<'_>) -> Wanted {
     let problems = describe(refusal.chain(obstacles(false)).chain(reported));
     if !problems.is_empty() {
         let message = format!("the first primary cannot be made: {problems}");
-        return Wanted::new(types::READY, false, reasons::CANNOT_INITIALISE, message);
+        return WantedCondition::new(types::READY, false, reasons::CANNOT_INITIALISE, message);
     }
     let mut message = "the first primary is being made".to_owned();
     let waits = describe(obstacles(true));
     if !waits.is_empty() {
         message = format!("{message}: {waits}");
     }
-    Wanted::new(types::READY, false, reasons::INITIALISING, message)
+    WantedCondition::new(types::READY, false, reasons::INITIALISING, message)
 }
 
 /// Lists problems, each once, with the members that have it.
@@ -147,7 +149,7 @@ fn describe<'a>(all: impl Iterator<Item = (Option<&'a str>, &'a str)>) -> String
     described.collect::<Vec<_>>().join("; ")
 }
 
-fn progressing(inputs: &StatusInputs<'_>) -> Wanted {
+fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let cluster = &inputs.observed.cluster;
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
@@ -162,13 +164,13 @@ fn progressing(inputs: &StatusInputs<'_>) -> Wanted {
         Progress::Replacing(what) => (true, reasons::REPLACING, what.as_str()),
         Progress::Restarting(what) => (true, reasons::RESTARTING, what.as_str()),
     };
-    Wanted::new(types::PROGRESSING, status, reason, message)
+    WantedCondition::new(types::PROGRESSING, status, reason, message)
 }
 
-fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
+fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
     if inputs.is_stopping() {
         let message = "spec.instances is 0, so the members stop";
-        return Wanted::new(types::DEGRADED, false, reasons::STOPPED, message);
+        return WantedCondition::new(types::DEGRADED, false, reasons::STOPPED, message);
     }
     let missing = inputs.observed.facts.missing_members();
     if missing.is_empty() {
@@ -176,10 +178,15 @@ fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
         if troubled.is_empty() {
-            return Wanted::new(types::DEGRADED, false, reasons::ALL_HEALTHY, "all members are ready");
+            return WantedCondition::new(
+                types::DEGRADED,
+                false,
+                reasons::ALL_HEALTHY,
+                "all members are ready",
+            );
         }
         let message = format!("all members are ready, but: {}", troubled.join(", "));
-        return Wanted::new(types::DEGRADED, true, reasons::MEMBER_PROBLEM, message);
+        return WantedCondition::new(types::DEGRADED, true, reasons::MEMBER_PROBLEM, message);
     }
     let described: Vec<String> = missing
         .iter()
@@ -192,7 +199,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> Wanted {
         })
         .collect();
     let message = format!("not ready: {}", described.join(", "));
-    Wanted::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
+    WantedCondition::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
 }
 
 /// The problem in a member's status, which the member or the leader has written.
@@ -200,10 +207,14 @@ fn problem<'a>(inputs: &'a StatusInputs<'_>, pod: &str) -> Option<&'a str> {
     inputs.reported_members().iter().find(|member| member.name == pod)?.problem.as_deref()
 }
 
-fn quorum(inputs: &StatusInputs<'_>) -> Wanted {
+fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (facts, record) = (&inputs.observed.facts, inputs.observed.objects.known_record());
     let Some(current) = record.and_then(ha::Record::current_electorate) else {
-        return Wanted::unknown(types::QUORUM_AVAILABLE, reasons::UNKNOWN, "there is no electorate yet");
+        return WantedCondition::unknown(
+            types::QUORUM_AVAILABLE,
+            reasons::UNKNOWN,
+            "there is no electorate yet",
+        );
     };
     let (has_quorum, message) = if record.is_some_and(ha::Record::has_lease) {
         let ready = facts.in_current_electorate.iter().filter(|pod| facts.is_ready(pod)).count();
@@ -222,16 +233,16 @@ fn quorum(inputs: &StatusInputs<'_>) -> Wanted {
         (ready >= needed, message)
     };
     let reason = if has_quorum { reasons::QUORUM } else { reasons::NO_QUORUM };
-    Wanted::new(types::QUORUM_AVAILABLE, has_quorum, reason, message)
+    WantedCondition::new(types::QUORUM_AVAILABLE, has_quorum, reason, message)
 }
 
-fn spec_valid(inputs: &StatusInputs<'_>) -> Wanted {
+fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     match (&inputs.refusal, refused_parameters(inputs)) {
         (None, Some((pod, why))) => {
             let in_force =
                 inputs.observed.objects.known_record().is_some_and(|record| record.leader.is_some());
             let message = refused_parameters_message(pod, why, in_force);
-            Wanted::new(types::SPEC_VALID, false, reasons::PARAMETERS_REFUSED, message)
+            WantedCondition::new(types::SPEC_VALID, false, reasons::PARAMETERS_REFUSED, message)
         }
         (None, None) => {
             let nodes = inputs.observed.objects.nodes.iter().filter_map(|(name, node)| match node {
@@ -246,9 +257,11 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> Wanted {
             } else {
                 format!("the spec is accepted, but {}", warnings.join("; and "))
             };
-            Wanted::new(types::SPEC_VALID, true, reasons::ACCEPTED, message)
+            WantedCondition::new(types::SPEC_VALID, true, reasons::ACCEPTED, message)
         }
-        (Some((reason, message)), _) => Wanted::new(types::SPEC_VALID, false, *reason, message.clone()),
+        (Some((reason, message)), _) => {
+            WantedCondition::new(types::SPEC_VALID, false, *reason, message.clone())
+        }
     }
 }
 
@@ -285,13 +298,13 @@ fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, &'a 
 }
 
 /// This condition exists only while a pod template is rolled back.
-fn halted(inputs: &StatusInputs<'_>) -> Option<Wanted> {
+fn halted(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let why = inputs.halted.as_ref()?;
     let correct = match inputs.observed.cluster.spec.image {
         Some(_) => "correct the spec",
         None => "correct the spec, or write an image that works in spec.image if the operator's does not",
     };
-    Some(Wanted::new(
+    Some(WantedCondition::new(
         types::ROLL_OUT_HALTED,
         true,
         reasons::FIRST_MEMBER_UNHEALTHY,
@@ -303,27 +316,32 @@ fn halted(inputs: &StatusInputs<'_>) -> Option<Wanted> {
 }
 
 /// This condition exists only while a password in a Secret differs from the role's password.
-fn passwords(inputs: &StatusInputs<'_>) -> Option<Wanted> {
+fn passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let mut members = inputs.reported_members().iter();
     let why = members.find_map(|member| member.passwords_differ.as_deref())?;
     let message = format!("{why}; see docs/operations.md#passwords");
-    Some(Wanted::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
+    Some(WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
 }
 
-fn pending_restart(inputs: &StatusInputs<'_>) -> Wanted {
+fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.observed.facts.members.iter();
     let waiting = members.filter(|(_, member)| member.pending_restart == Some(true));
     let waiting: Vec<&str> = waiting.map(|(pod, _)| pod.as_str()).collect();
     if waiting.is_empty() {
-        Wanted::new(types::PENDING_RESTART, false, reasons::SETTLED, "no parameter waits for a restart")
+        WantedCondition::new(
+            types::PENDING_RESTART,
+            false,
+            reasons::SETTLED,
+            "no parameter waits for a restart",
+        )
     } else {
         let message = format!("parameters wait for a restart of {}", waiting.join(", "));
-        Wanted::new(types::PENDING_RESTART, true, reasons::RESTARTING, message)
+        WantedCondition::new(types::PENDING_RESTART, true, reasons::RESTARTING, message)
     }
 }
 
 /// Reports diverged WAL that a member saved before a rewind or a clone, until a user deletes it (§4 step 10).
-fn diverged(inputs: &StatusInputs<'_>) -> Wanted {
+fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.reported_members().iter();
     let kept: Vec<String> = members
         .flat_map(|member| {
@@ -334,22 +352,22 @@ fn diverged(inputs: &StatusInputs<'_>) -> Wanted {
         .collect();
     if kept.is_empty() {
         let message = "no member keeps diverged WAL";
-        return Wanted::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);
+        return WantedCondition::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);
     }
     let message = format!(
         "WAL that is not part of the leader's history is kept: {}; look with pg_waldump whether you need anything in it, then delete the directory in that member's pod (container {})",
         kept.join(", "),
         api::names::CONTAINER
     );
-    Wanted::new(types::DIVERGED_MEMBER, true, reasons::DIVERGED_WAL_KEPT, message)
+    WantedCondition::new(types::DIVERGED_MEMBER, true, reasons::DIVERGED_WAL_KEPT, message)
 }
 
-fn certificates(inputs: &StatusInputs<'_>) -> Wanted {
+fn certificates(inputs: &StatusInputs<'_>) -> WantedCondition {
     let ObservedCluster { cluster, objects, now, .. } = inputs.observed;
     if let Some(tls) = &cluster.spec.tls
         && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, objects, *now)
     {
-        return Wanted::new(types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED, why);
+        return WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED, why);
     }
     let existing = &objects.certificates;
     let leaves = [("server", &existing.server), ("peer", &existing.peer), ("client", &existing.client)];
@@ -363,12 +381,12 @@ fn certificates(inputs: &StatusInputs<'_>) -> Wanted {
         .map(|(name, _)| *name)
         .collect();
     if let Some(rotation) = inputs.rotation.as_ref().filter(|_| expired.is_empty()) {
-        return Wanted::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
+        return WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
     }
     if expired.is_empty() {
-        Wanted::new(types::CERTIFICATES_VALID, true, reasons::VALID, "all certificates are valid")
+        WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, "all certificates are valid")
     } else {
         let message = format!("missing or expired: {}", expired.join(", "));
-        Wanted::new(types::CERTIFICATES_VALID, false, reasons::OBJECT_REFUSED, message)
+        WantedCondition::new(types::CERTIFICATES_VALID, false, reasons::OBJECT_REFUSED, message)
     }
 }

@@ -1,13 +1,13 @@
 //! The conditions `UpdateWaiting` and `ImageOutdated`.
 
 use api::conditions::{reasons, types};
-use kubernetes::conditions::Wanted;
+use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
 
 /// This condition exists only while the roll-out of a new default image is postponed.
-pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<Wanted> {
+pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let postponed = inputs.image.postponed.as_ref()?;
     let message = format!(
         "{} replaces {} later: it waits {}; to begin now, change the annotation {}",
@@ -16,12 +16,13 @@ pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<Wanted> {
         postponed.postponement.until,
         api::names::labels::RESTARTED_AT
     );
-    Some(Wanted::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
+    Some(WantedCondition::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
 }
 
 /// Compares the members' minor versions with the newest one that the operator knows.
-pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> Wanted {
-    let unknown = |message: String| Wanted::unknown(types::IMAGE_OUTDATED, reasons::UNKNOWN, message);
+pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
+    let unknown =
+        |message: String| WantedCondition::unknown(types::IMAGE_OUTDATED, reasons::UNKNOWN, message);
     let Some(default) = &inputs.image.default else {
         return unknown("the operator has no image of this major version to compare with".to_owned());
     };
@@ -49,7 +50,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> Wanted {
             old.join(", "),
             remedy(inputs, newest)
         );
-        return Wanted::new(types::IMAGE_OUTDATED, true, reasons::OLD_MINOR_VERSION, message);
+        return WantedCondition::new(types::IMAGE_OUTDATED, true, reasons::OLD_MINOR_VERSION, message);
     }
     let silent: Vec<&str> =
         members.iter().filter(|(_, release)| release.is_none()).map(|(pod, _)| *pod).collect();
@@ -60,7 +61,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> Wanted {
         return unknown(format!("not every member has reported its version: {}", silent.join(", ")));
     }
     let message = format!("every member runs PostgreSQL {newest} or newer");
-    Wanted::new(types::IMAGE_OUTDATED, false, reasons::NEWEST_MINOR_VERSION, message)
+    WantedCondition::new(types::IMAGE_OUTDATED, false, reasons::NEWEST_MINOR_VERSION, message)
 }
 
 /// Returns advice on how the cluster gets the newest version.

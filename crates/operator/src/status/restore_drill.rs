@@ -4,19 +4,19 @@ use api::{
     LastDrill,
     conditions::{reasons, types},
 };
-use kubernetes::conditions::Wanted;
+use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 
 /// Returns `None` for a cluster without drills.
-pub(super) fn passed(inputs: &StatusInputs<'_>) -> Option<Wanted> {
+pub(super) fn passed(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     const TYPE: &str = types::RESTORE_DRILL_PASSED;
     let cluster = &inputs.observed.cluster;
     let cron = &cluster.spec.backup.as_ref()?.restore_drill.as_ref()?.cron;
     let status = cluster.status.as_ref().and_then(|status| status.restore_drill.as_ref());
     let Some(last) = status.and_then(|status| status.last.as_ref()) else {
         let message = format!("no restore drill has ended yet; they begin at {cron:?} in UTC");
-        return Some(Wanted::unknown(TYPE, reasons::NO_RESTORE_DRILL, message));
+        return Some(WantedCondition::unknown(TYPE, reasons::NO_RESTORE_DRILL, message));
     };
     let LastDrill { started_at, duration, restored_until, error, .. } = last;
     if let Some(error) = error {
@@ -24,10 +24,10 @@ pub(super) fn passed(inputs: &StatusInputs<'_>) -> Option<Wanted> {
             "the backups could not be restored at {}: {error}; correct that, and restore by hand if you cannot wait for the next drill at {cron:?} in UTC",
             started_at.0
         );
-        return Some(Wanted::new(TYPE, false, reasons::RESTORE_DRILL_FAILED, message));
+        return Some(WantedCondition::new(TYPE, false, reasons::RESTORE_DRILL_FAILED, message));
     }
     let until = restored_until.as_ref().map(|until| format!(" up to the last commit at {}", until.0));
     let until = until.unwrap_or_default();
     let message = format!("at {}, everything was restored{until}, within {duration}", started_at.0);
-    Some(Wanted::new(TYPE, true, reasons::RESTORE_DRILL_PASSED, message))
+    Some(WantedCondition::new(TYPE, true, reasons::RESTORE_DRILL_PASSED, message))
 }

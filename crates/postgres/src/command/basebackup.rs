@@ -11,7 +11,7 @@ use ha::Incarnation;
 
 use super::CopyProgress;
 use crate::binaries::Binaries;
-use crate::conninfo::{ConnectionPurpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, UpstreamServer};
 use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::process_work::ProcessWork;
@@ -49,7 +49,7 @@ impl CloneError {
 pub async fn fetch_clone(
     binaries: &Binaries,
     layout: &Layout,
-    upstream: &Upstream,
+    upstream: &UpstreamServer,
     incarnation: Incarnation,
     patience: Duration,
     mut progress: impl FnMut(CopyProgress),

@@ -14,7 +14,7 @@ use super::CopyProgress;
 use super::controldata::{self, ClusterState, ControlDataError};
 use super::waldump::{WalReadError, WalReader};
 use crate::binaries::Binaries;
-use crate::conninfo::{ConnectionPurpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, UpstreamServer};
 use crate::durable::{self, DurableError};
 use crate::durable_file::{DurableFile, DurableFileError};
 use crate::layout::Layout;
@@ -97,7 +97,7 @@ pub fn is_dirty(layout: &Layout) -> bool {
 pub async fn rewind(
     binaries: &Binaries,
     layout: &Layout,
-    upstream: &Upstream,
+    upstream: &UpstreamServer,
     incarnation: Incarnation,
     patience: Duration,
     mut progress: impl FnMut(CopyProgress),
@@ -246,7 +246,7 @@ mod tests {
         let tls =
             crate::conninfo::ClientTls { certificate: "c".into(), key: "k".into(), authority: "a".into() };
         let upstream =
-            Upstream { address: "127.0.0.1".parse().unwrap(), server_name: "x".into(), port: 1, tls };
+            UpstreamServer { address: "127.0.0.1".parse().unwrap(), server_name: "x".into(), port: 1, tls };
         let timeout = Duration::from_secs(5);
         let error = rewind(&binaries, &layout, &upstream, Incarnation(1), timeout, |_| {}).await.unwrap_err();
         (error, is_dirty(&layout))

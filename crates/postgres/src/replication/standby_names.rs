@@ -12,13 +12,13 @@ use crate::deadline::Deadline;
 use crate::layout::Layout;
 use crate::reload::{ReloadError, reload};
 use crate::session::{ConnectError, Session, SessionOptions, SqlError, column};
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{ServerSettings, ServerSettingsError};
 
 /// Why the new names may not be in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum NamesError {
     #[error("cannot write the names")]
-    Settings(#[from] SettingsError),
+    Settings(#[from] ServerSettingsError),
     #[error("cannot make the server read the names")]
     Reload(#[from] ReloadError),
     #[error("cannot prove that the names are in force")]
@@ -35,10 +35,10 @@ pub enum NamesError {
 /// commits wait, and then sets the real names. To change from one quorum to another, a write and a reload are
 /// enough: processes may use either quorum for a while, and the record lists both (§6). To make every
 /// walsender use the new names, terminate the walsenders afterwards.
-pub async fn put_in_force(
+pub async fn apply_standby_names(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     from: &Names,
     timeout: Duration,
 ) -> Result<(), NamesError> {
@@ -59,7 +59,7 @@ pub async fn put_in_force(
 async fn write_names(
     layout: &Layout,
     session: &Session,
-    settings: &Settings,
+    settings: &ServerSettings,
     deadline: Deadline,
 ) -> Result<(), NamesError> {
     settings.write_protocol(layout).await?;

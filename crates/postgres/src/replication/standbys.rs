@@ -10,7 +10,7 @@ use ha::{Incarnation, Lsn};
 use crate::session::{Session, SqlError, column, lsn_column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Walsender {
+pub struct WalsenderRow {
     pub pid: i32,
     /// The role that the standby logged in as; `None` if PostgreSQL does not show it.
     pub role: Option<String>,
@@ -27,7 +27,7 @@ pub struct Walsender {
     pub replayed: Option<Lsn>,
 }
 
-impl Walsender {
+impl WalsenderRow {
     /// The member to which this walsender belongs, if role and application name agree (I10).
     pub fn member(&self) -> Option<Incarnation> {
         let member = member_of(&self.application_name)?;
@@ -48,7 +48,7 @@ pub fn member_of(name: &str) -> Option<Incarnation> {
 }
 
 /// Lists all walsenders except the agent's own.
-pub async fn walsenders(session: &Session) -> Result<Vec<Walsender>, SqlError> {
+pub async fn walsenders(session: &Session) -> Result<Vec<WalsenderRow>, SqlError> {
     const WHAT: &str = "list the walsenders";
     const QUERY: &str = "\
 SELECT pid, usename::text, application_name, host(client_addr), state,
@@ -56,7 +56,7 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
   FROM pg_stat_replication WHERE application_name <> 'matriarch' ORDER BY pid";
     let mut found = Vec::new();
     for row in session.rows(WHAT, QUERY, &[]).await? {
-        found.push(Walsender {
+        found.push(WalsenderRow {
             pid: column(WHAT, &row, 0)?,
             role: column(WHAT, &row, 1)?,
             application_name: column::<Option<String>>(WHAT, &row, 2)?.unwrap_or_default(),
@@ -92,8 +92,8 @@ pub async fn end_walsenders(
 mod tests {
     use super::*;
 
-    fn walsender(role: Option<&str>, application_name: &str) -> Walsender {
-        Walsender {
+    fn walsender(role: Option<&str>, application_name: &str) -> WalsenderRow {
+        WalsenderRow {
             pid: 1,
             role: role.map(str::to_owned),
             application_name: application_name.to_owned(),
@@ -115,7 +115,7 @@ mod tests {
             walsender(None, "m_00000000000000ad"),
             walsender(Some(M), "c_00000000000000ab"),
         ];
-        let members: Vec<_> = rows.iter().map(Walsender::member).collect();
+        let members: Vec<_> = rows.iter().map(WalsenderRow::member).collect();
         assert_eq!(members, [Some(Incarnation(0xAB)), None, None, None]);
         assert_eq!(member_of("M_00000000000000AB"), None);
         assert_eq!(member_of("m_ab"), None);

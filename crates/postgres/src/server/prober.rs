@@ -9,7 +9,7 @@ use ha::{Lsn, Timeline};
 
 use crate::layout::Layout;
 use crate::promote::timeline_of_wal_file;
-use crate::replication::standbys::{Walsender, walsenders};
+use crate::replication::standbys::{WalsenderRow, walsenders};
 use crate::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
 
@@ -23,8 +23,8 @@ pub enum Observation {
     Starting {
         why: String,
     },
-    Standby(Box<Standby>),
-    Primary(Box<Primary>),
+    Standby(Box<ObservedStandby>),
+    Primary(Box<ObservedPrimary>),
     Unknown {
         why: String,
     },
@@ -32,7 +32,7 @@ pub enum Observation {
 
 /// A server in recovery that accepts connections, so its data is consistent.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Standby {
+pub struct ObservedStandby {
     /// The start time of the postmaster in Unix microseconds, which distinguishes one run of PostgreSQL from
     /// the next.
     pub started: i64,
@@ -59,7 +59,7 @@ pub struct Standby {
 
 /// A server out of recovery.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Primary {
+pub struct ObservedPrimary {
     /// The start time of the postmaster in Unix microseconds.
     pub started: i64,
     pub timeline: Timeline,
@@ -71,7 +71,7 @@ pub struct Primary {
     pub names_shown: String,
     /// The number of client sessions, without the agent's.
     pub clients: i64,
-    pub walsenders: Vec<Walsender>,
+    pub walsenders: Vec<WalsenderRow>,
 }
 
 /// Observes one server repeatedly over one session.
@@ -170,7 +170,7 @@ impl Prober {
             };
             self.timeline = Some(replay);
             let pause: Option<String> = column(WHAT, &row, 4)?;
-            return Ok(Observation::Standby(Box::new(Standby {
+            return Ok(Observation::Standby(Box::new(ObservedStandby {
                 started,
                 timeline: replay,
                 received: lsn_column(WHAT, &row, 2)?,
@@ -192,7 +192,7 @@ impl Prober {
             timeline_of_wal_file(WHAT, column::<Option<String>>(WHAT, &row, 9)?.unwrap_or_default())?;
         let flushed = lsn_column(WHAT, &row, 11)?
             .ok_or(SqlError::Answer { what: WHAT, value: "no flush position".to_owned() })?;
-        Ok(Observation::Primary(Box::new(Primary {
+        Ok(Observation::Primary(Box::new(ObservedPrimary {
             started,
             timeline: writes,
             control_timeline: timeline(column(WHAT, &row, 10)?)?,

@@ -1,7 +1,7 @@
 //! Keeps the values that `initdb` has chosen for `postgresql.conf`: date style, text search configuration,
 //! locale and time zone.
 //!
-//! [`super::Settings::write`] replaces that file, so the values are kept in another file of the data
+//! [`super::ServerSettings::write`] replaces that file, so the values are kept in another file of the data
 //! directory. Clones and rewinds copy it, so that all members have the same values. An older data directory
 //! without this file keeps PostgreSQL's built-in values, because its indexes on `to_tsvector(text)` were
 //! built with them (decision 31). Tested by `tests/servers/stock.rs`, too.

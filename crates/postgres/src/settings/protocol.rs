@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use ha::{Incarnation, Names};
 
 use super::standby_names::{UnknownNames, render_names};
-use super::{SettingsError, line};
+use super::{ServerSettingsError, line};
 use crate::binaries::Major;
 use crate::command::controldata::ControlData;
-use crate::conninfo::{ConnectionPurpose, Upstream};
+use crate::conninfo::{ConnectionPurpose, UpstreamServer};
 use crate::layout::Layout;
 use crate::log_line::LINE_PREFIX;
 
@@ -26,7 +26,7 @@ pub enum WalLevel {
 
 /// What happens to complete WAL segments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Archive {
+pub enum ArchiveMode {
     #[default]
     Off,
     /// This `archive_command` archives them. It also runs on standbys, which may have to archive segments
@@ -66,8 +66,8 @@ pub struct Protocol {
     /// upstream.
     pub incarnation: Incarnation,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
-    pub upstream: Option<Upstream>,
-    pub archive: Archive,
+    pub upstream: Option<UpstreamServer>,
+    pub archive: ArchiveMode,
     /// Minimum values of a standby, from its control file (P19).
     pub floors: BTreeMap<String, u64>,
 }
@@ -91,12 +91,12 @@ impl Protocol {
             names: Names::Placeholder,
             incarnation,
             upstream: None,
-            archive: Archive::Off,
+            archive: ArchiveMode::Off,
             floors: BTreeMap::new(),
         }
     }
 
-    pub fn render(&self) -> Result<String, SettingsError> {
+    pub fn render(&self) -> Result<String, ServerSettingsError> {
         let mut out =
             String::from("# Rendered by the agent before every start and reload; edits are lost.\n");
         for (key, value) in self.lines()? {
@@ -134,12 +134,12 @@ impl Protocol {
             ("wal_receiver_timeout", fixed("5s")),
             ("wal_retrieve_retry_interval", fixed("100ms")),
             ("wal_receiver_status_interval", fixed("1s")),
-            ("archive_mode", fixed(if self.archive == Archive::Off { "off" } else { "always" })),
+            ("archive_mode", fixed(if self.archive == ArchiveMode::Off { "off" } else { "always" })),
             (
                 "archive_command",
                 match &self.archive {
-                    Archive::Command(command) => command.clone(),
-                    Archive::Off | Archive::Held => String::new(),
+                    ArchiveMode::Command(command) => command.clone(),
+                    ArchiveMode::Off | ArchiveMode::Held => String::new(),
                 },
             ),
             ("restore_command", String::new()),
@@ -157,7 +157,7 @@ impl Protocol {
             ("log_timezone", fixed("UTC")),
             ("lc_messages", fixed("C")),
         ];
-        if self.archive != Archive::Off {
+        if self.archive != ArchiveMode::Off {
             // WAL is archived after this time at the latest, even if the segment is not full.
             lines.push(("archive_timeout", fixed("60s")));
         }
@@ -178,7 +178,7 @@ impl Protocol {
         if crate::version_differences::stop_can_leave_standbys_behind(self.major) {
             lines.push(("wal_sender_shutdown_timeout", fixed("-1")));
         }
-        let stream = |u: &Upstream| u.conninfo(self.incarnation, ConnectionPurpose::Stream, None);
+        let stream = |u: &UpstreamServer| u.conninfo(self.incarnation, ConnectionPurpose::Stream, None);
         lines.push(("primary_conninfo", self.upstream.as_ref().map(stream).unwrap_or_default()));
         let slot = self.upstream.as_ref().map(|_| ha::types::application_name(self.incarnation));
         lines.push(("primary_slot_name", slot.unwrap_or_default()));
@@ -259,7 +259,7 @@ mod tests {
     fn sealing_removes_only_the_upstream() {
         let tls = ClientTls { certificate: "/c".into(), key: "/k".into(), authority: "/a".into() };
         let upstream =
-            Upstream { address: "::1".parse().unwrap(), server_name: "pg-0".into(), port: 5432, tls };
+            UpstreamServer { address: "::1".parse().unwrap(), server_name: "pg-0".into(), port: 5432, tls };
         let following = Protocol { upstream: Some(upstream), ..protocol() };
         let file = following.render().unwrap();
         assert!(file.contains("primary_slot_name = 'm_0000000000000001'"));
@@ -270,13 +270,13 @@ mod tests {
     #[test]
     fn unknown_names_render_nothing() {
         let unknown = Protocol { names: Names::Unknown, ..protocol() };
-        assert!(matches!(unknown.render(), Err(SettingsError::Names(_))));
+        assert!(matches!(unknown.render(), Err(ServerSettingsError::Names(_))));
     }
 
     #[test]
     fn a_newline_in_a_cluster_name_is_refused() {
         let bad = Protocol { cluster_name: "a\nb".into(), ..protocol() };
-        assert!(matches!(bad.render(), Err(SettingsError::Render(SettingError::Value(_)))));
+        assert!(matches!(bad.render(), Err(ServerSettingsError::Render(SettingError::Value(_)))));
     }
 
     #[test]

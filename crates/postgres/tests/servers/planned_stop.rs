@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use postgres::command::controldata::ClusterState;
 use postgres::replication::standbys::walsenders;
-use postgres::settings::Archive;
+use postgres::settings::ArchiveMode;
 use postgres::{Session, archiver, server};
 use rustix::process::Signal;
 
@@ -112,7 +112,7 @@ each_major!(p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held, async 
     archiver::suspend(&one.layout, &session, &one.settings, TIMEOUT).await.unwrap();
     drop(session);
     one.stop(ShutdownMode::Fast).await;
-    one.settings.protocol.archive = Archive::Command("/bin/sleep 300 && false".to_owned());
+    one.settings.protocol.archive = ArchiveMode::Command("/bin/sleep 300 && false".to_owned());
     one.start_primary().await;
     let session = one.session().await;
     session.sql("SELECT pg_logical_emit_message(false, 'x', 'x')").await;

@@ -7,7 +7,7 @@ use postgres::checkpoint::{CheckpointError, checkpoint};
 use postgres::command::basebackup::CloneError;
 use postgres::process_work::ProcessWork;
 use postgres::program::ProgramError;
-use postgres::replication::standbys::{Walsender, walsenders};
+use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::Observation;
 use postgres::stall::{Sample, run_unless_stalled};
 use rustix::process::Signal;
@@ -99,7 +99,7 @@ each_major!(a_clone_with_a_slow_disk_outlasts_wal_sender_timeout, async |lab| {
         let target = two.layout.unfinished_data().to_string_lossy().into_owned();
         let program = wait_for_child(std::process::id(), &target).await;
         let receiver = wait_for_child(program.cast_unsigned(), &target).await;
-        while !walsenders(&session).await.unwrap().iter().any(Walsender::is_streaming) {}
+        while !walsenders(&session).await.unwrap().iter().any(WalsenderRow::is_streaming) {}
         send_signal(receiver, Signal::STOP);
         tokio::time::sleep(PATIENCE).await;
         send_signal(receiver, Signal::CONT);

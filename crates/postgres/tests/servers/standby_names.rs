@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ha::Names;
-use postgres::replication::standby_names::{NamesError, prove_commits_wait, put_in_force};
+use postgres::replication::standby_names::{NamesError, apply_standby_names, prove_commits_wait};
 use postgres::replication::standbys;
 use postgres::session::SqlError;
 use rustix::process::Signal;
@@ -21,7 +21,7 @@ each_major!(p05_a_value_that_show_displays_is_not_in_force_while_the_checkpointe
     one.settings.protocol.names = Names::Placeholder;
     let session = one.session().await;
     let short = Duration::from_millis(700);
-    let result = put_in_force(&one.layout, &session, &one.settings, &Names::Alone, short).await;
+    let result = apply_standby_names(&one.layout, &session, &one.settings, &Names::Alone, short).await;
     // The timeout may also expire during a statement. Either error means that there is no proof.
     assert!(
         matches!(result, Err(NamesError::NotInForce { .. } | NamesError::Sql(SqlError::Timeout { .. }))),

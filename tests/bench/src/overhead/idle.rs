@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use agent_tests::member::Member;
+use agent_tests::member::LocalMember;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +52,7 @@ pub(super) async fn watch(pair: &AgentPair, primary: &str, during: Duration) -> 
 }
 
 /// Finds the agent's PID among the supervisor's children.
-fn agent(member: &Member, supervisor: u32) -> Result<u32> {
+fn agent(member: &LocalMember, supervisor: u32) -> Result<u32> {
     let mut children = process::children(supervisor)?.into_iter();
     let found =
         children.find(|pid| process::name(*pid).is_some_and(|name| name.starts_with("matriarch-agent")));

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Instant;
 
-use agent_tests::api_server::ApiServer;
-use agent_tests::member::Member;
+use agent_tests::api_server::FakeApiServer;
+use agent_tests::member::LocalMember;
 use agent_tests::objects::{self, CLUSTER};
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -32,15 +32,15 @@ const PARAMETERS: [(&str, &str); 7] = [
 
 /// The two members. Dropping this kills them.
 pub(super) struct AgentPair {
-    pub(super) members: Vec<Member>,
-    api: ApiServer,
+    pub(super) members: Vec<LocalMember>,
+    api: FakeApiServer,
 }
 
 impl AgentPair {
     /// Creates two empty volumes under `root`, without starting any process.
     pub(super) async fn new(root: &Path, binaries: &Binaries) -> Result<Self> {
         let at = |host: u8| Ipv4Addr::new(127, 1, 1, host);
-        let api = ApiServer::start((at(10), 8001).into()).await;
+        let api = FakeApiServer::start((at(10), 8001).into()).await;
         let addresses: BTreeMap<String, Ipv4Addr> =
             [(names::pod(CLUSTER, 0), at(1)), (names::pod(CLUSTER, 1), at(2))].into();
         objects::create_all(&api, binaries.major().0, &addresses);
@@ -48,14 +48,14 @@ impl AgentPair {
         let (api_at, programs) = (api.at.to_string(), binaries.directory());
         let members = addresses
             .iter()
-            .map(|(name, address)| Member::new(root, name, *address, &api_at, programs).unwatched())
+            .map(|(name, address)| LocalMember::new(root, name, *address, &api_at, programs).unwatched())
             .collect();
         Ok(Self { members, api })
     }
 
     /// Starts both members and waits until one of them leads with the other in its quorum. Returns the
     /// leader.
-    pub(super) async fn start(&self) -> Result<&Member> {
+    pub(super) async fn start(&self) -> Result<&LocalMember> {
         for member in &self.members {
             member.start();
         }
@@ -79,17 +79,17 @@ impl AgentPair {
         }
     }
 
-    pub(super) fn member(&self, name: &str) -> Result<&Member> {
+    pub(super) fn member(&self, name: &str) -> Result<&LocalMember> {
         self.members.iter().find(|it| it.name == name).with_context(|| format!("{name} is no member"))
     }
 
-    pub(super) fn standby(&self, primary: &str) -> Result<&Member> {
+    pub(super) fn standby(&self, primary: &str) -> Result<&LocalMember> {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
     /// Fails unless `leader` still leads with the standby in its quorum, because the measurement would be
     /// invalid.
-    pub(super) async fn ensure_healthy(&self, leader: &Member) -> Result<()> {
+    pub(super) async fn ensure_healthy(&self, leader: &LocalMember) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(
             leads && has_quorum(&leader.layout).await?,
@@ -104,7 +104,7 @@ impl AgentPair {
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());
-        standbys.chain(&self.members).for_each(Member::kill);
+        standbys.chain(&self.members).for_each(LocalMember::kill);
     }
 
     fn record(&self) -> Option<Record> {
@@ -115,7 +115,7 @@ impl AgentPair {
         }
     }
 
-    fn leader(&self) -> Option<&Member> {
+    fn leader(&self) -> Option<&LocalMember> {
         let record = self.record()?;
         let [electorate] = record.electorates.as_slice() else { return None };
         let whole = electorate.members.len() == 1 && electorate.acks == 1 && record.fence_xid.is_some();
@@ -133,7 +133,7 @@ pub(super) async fn has_quorum(layout: &Layout) -> Result<bool> {
 }
 
 /// Changes the settings ConfigMap before any agent has read it.
-fn override_settings(api: &ApiServer) -> Result<()> {
+fn override_settings(api: &FakeApiServer) -> Result<()> {
     let mut map = api.get("configmaps", &names::settings(CLUSTER)).context("there are no settings")?;
     let text = map["data"][names::SETTINGS_KEY].as_str().context("there are no settings")?;
     let mut settings: Value = serde_json::from_str(text).context("read the settings")?;

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use operator_tests::fake_agents;
-use operator_tests::world::World;
+use operator_tests::world::OperatorWorld;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -33,7 +33,7 @@ impl Drop for SettingsWatch {
 }
 
 impl SettingsWatch {
-    fn begin(world: &World) -> Self {
+    fn begin(world: &OperatorWorld) -> Self {
         let (sender, seen) = watch::channel(LatestSettings::new());
         let maps = watcher(world.api::<ConfigMap>(), watcher::Config::default()).default_backoff();
         let task = tokio::spawn(async move {
@@ -69,7 +69,7 @@ impl SettingsWatch {
 }
 
 /// Makes `count` edits, spread evenly over the clusters. Returns the latency of each.
-pub(super) async fn edit(world: &World, clusters: &[String], count: u32) -> Result<Vec<Duration>> {
+pub(super) async fn edit(world: &OperatorWorld, clusters: &[String], count: u32) -> Result<Vec<Duration>> {
     let mut watch = SettingsWatch::begin(world);
     let count = count as usize;
     let mut latencies = Vec::with_capacity(count);

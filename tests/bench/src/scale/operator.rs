@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::GroupVersionKind;
 use kube::discovery::ApiResource;
-use operator_tests::world::{IDENTITY, KUBECONFIG, World};
+use operator_tests::world::{IDENTITY, KUBECONFIG, OperatorWorld};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -34,7 +34,7 @@ pub(super) struct OperatorLauncher {
 impl OperatorLauncher {
     /// Writes the operator's kubeconfig and grants the permissions for leader election. `world` has already
     /// granted all other permissions.
-    pub(super) async fn new(world: &World, program: &Path) -> Result<Self> {
+    pub(super) async fn new(world: &OperatorWorld, program: &Path) -> Result<Self> {
         let directory = Scratch::new_in(&std::env::temp_dir(), "scale-").context("make a directory")?;
         let text = std::fs::read_to_string(std::env::var_os(KUBECONFIG).context("no API server is named")?);
         let mut file: Value = serde_yaml::from_str(&text.context("read the kubeconfig")?)?;
@@ -194,7 +194,7 @@ fn number(line: &str) -> Result<u64> {
 }
 
 /// Creates the Lease for leader election, and grants the operator access to it.
-async fn allow_election(world: &World) -> Result<()> {
+async fn allow_election(world: &OperatorWorld) -> Result<()> {
     let account = IDENTITY.rsplit(':').take(2).collect::<Vec<_>>();
     let [name, namespace] = account.as_slice() else { bail!("{IDENTITY} is no service account") };
     let objects = [

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use jiff::Timestamp;
-use operator_tests::world::World;
+use operator_tests::world::OperatorWorld;
 use serde::{Deserialize, Serialize};
 
 use super::edits;
@@ -74,7 +74,7 @@ impl ScaleResult {
 
 pub(super) async fn measure_once(
     installation: &OperatorLauncher,
-    world: &World,
+    world: &OperatorWorld,
     stand_ins: &StandIns,
     rest: Duration,
     edit_count: u32,

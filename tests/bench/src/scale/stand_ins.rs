@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream;
 use kubernetes::record::{RecordRead, Swapped};
 use operator_tests::fake_agents;
-use operator_tests::world::World;
+use operator_tests::world::OperatorWorld;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -28,14 +28,14 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The simulated clusters. Dropping this stops the renewals.
 pub(super) struct StandIns {
-    world: World,
+    world: OperatorWorld,
     instances: u32,
     names: Vec<String>,
     renewing: JoinSet<()>,
 }
 
 impl StandIns {
-    pub(super) fn new(world: &World, instances: u32) -> Self {
+    pub(super) fn new(world: &OperatorWorld, instances: u32) -> Self {
         Self { world: world.clone(), instances, names: Vec::new(), renewing: JoinSet::new() }
     }
 
@@ -75,7 +75,7 @@ impl StandIns {
     }
 }
 
-async fn form(world: &World, name: String, instances: u32) -> Result<()> {
+async fn form(world: &OperatorWorld, name: String, instances: u32) -> Result<()> {
     world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
     let start = Instant::now();
     loop {
@@ -98,10 +98,10 @@ fn is_healthy(status: &PostgresClusterStatus, instances: u32) -> bool {
 }
 
 /// Renews the cluster's record until the future is dropped.
-async fn renew(world: &World, name: &str, first: Duration) {
+async fn renew(world: &OperatorWorld, name: &str, first: Duration) {
     let records = world.records(name);
     let mut pace = tokio::time::interval_at(tokio::time::Instant::now() + first, RENEW_INTERVAL);
-    let mut known: Option<Arc<kubernetes::record::Snapshot>> = None;
+    let mut known: Option<Arc<kubernetes::record::RecordSnapshot>> = None;
     loop {
         pace.tick().await;
         if known.is_none()

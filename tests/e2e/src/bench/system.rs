@@ -160,7 +160,7 @@ impl System for Matriarch {
 
     fn view(&self, objects: &WatchedObjects) -> Result<LeaderView> {
         let lease = objects.lease(&names::lease(&self.cluster.name));
-        let slice = objects.slice(&names::endpoint_slice(&self.cluster.write_service, "ipv4"));
+        let slice = objects.slice(&format!("{}-ipv4", self.cluster.write_service));
         let endpoint = slice.as_ref().and_then(|slice| slice.endpoints.as_ref()?.first());
         let record = record_of(lease.as_deref())?;
         let leader = record.as_ref().and_then(|record| record.leader.as_ref());

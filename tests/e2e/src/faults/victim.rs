@@ -82,7 +82,7 @@ impl Victim {
                 cluster: cluster.name.clone(),
                 lease: names::lease(&cluster.name),
                 write_service: cluster.write_service.clone(),
-                slice: names::endpoint_slice(&cluster.write_service, "ipv4"),
+                slice: format!("{}-ipv4", cluster.write_service),
             }),
         })
     }

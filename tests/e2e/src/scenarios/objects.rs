@@ -48,7 +48,7 @@ pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
         delete_and_wait::<Service>(world, &cluster, &service).await?;
     }
     for service in [names::read_service(name), names::write_service(name)] {
-        delete_and_wait::<EndpointSlice>(world, &cluster, &names::endpoint_slice(&service, "ipv4")).await?;
+        delete_and_wait::<EndpointSlice>(world, &cluster, &format!("{service}-ipv4")).await?;
     }
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     after.ensure_same_leader(&before)?;

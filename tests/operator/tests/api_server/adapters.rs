@@ -9,14 +9,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kubernetes::client::for_watches;
 use kubernetes::delete::{Deleted, Deletion};
-use kubernetes::endpoint_slices::{IpFamily, Published, Route, Slices, Target};
-use kubernetes::labels::{Labelled, Role, set_role};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceRoute, Slices};
+use kubernetes::labels::{Labelled, RoleLabel, set_role};
 use kubernetes::record::{Created, RecordRead, RecordStore, Swapped};
 use kubernetes::watch::{Lookup, Watch};
 use kubernetes::{ErrorClass, FieldManager};
 use serde_json::json;
 
-use crate::world::{World, administrator_config};
+use crate::world::{OperatorWorld, administrator_config};
 
 fn object<K: serde::de::DeserializeOwned>(value: serde_json::Value) -> K {
     serde_json::from_value(value).expect("an object of this kind")
@@ -24,7 +24,7 @@ fn object<K: serde::de::DeserializeOwned>(value: serde_json::Value) -> K {
 
 #[tokio::test]
 async fn the_record_is_swapped_on_its_version_only() {
-    let world = World::new("adapters").await;
+    let world = OperatorWorld::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let records = RecordStore::new(calls.clone(), namespace, "record");
     assert!(matches!(records.read().await, RecordRead::Missing));
@@ -46,7 +46,7 @@ async fn the_record_is_swapped_on_its_version_only() {
 
 #[tokio::test]
 async fn labels_and_deletions_are_for_one_pod_only() {
-    let world = World::new("adapters").await;
+    let world = OperatorWorld::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let name = "pod";
     let pod: Pod = object(json!({"apiVersion": "v1", "kind": "Pod",
@@ -55,9 +55,12 @@ async fn labels_and_deletions_are_for_one_pod_only() {
     let pod = calls.apply(FieldManager::OPERATOR, &pod).await.unwrap();
     let uid = pod.metadata.uid.clone().unwrap();
     let other = "11111111-1111-1111-1111-111111111111";
-    let set = set_role(&calls, namespace, name, other, Some(Role::Master)).await.unwrap();
+    let set = set_role(&calls, namespace, name, other, Some(RoleLabel::Master)).await.unwrap();
     assert_eq!(set, Labelled::OtherPod);
-    assert_eq!(set_role(&calls, namespace, name, &uid, Some(Role::Master)).await.unwrap(), Labelled::Set);
+    assert_eq!(
+        set_role(&calls, namespace, name, &uid, Some(RoleLabel::Master)).await.unwrap(),
+        Labelled::Set
+    );
     assert_eq!(set_role(&calls, namespace, "no-such-pod", &uid, None).await.unwrap(), Labelled::OtherPod);
     let deleted = calls.delete(&pod, Deletion::UNCHANGED).await.unwrap();
     assert_eq!(deleted, Deleted::Changed, "the label changed it");
@@ -70,10 +73,10 @@ async fn labels_and_deletions_are_for_one_pod_only() {
 
 #[tokio::test]
 async fn a_slice_passes_validation_and_keeps_its_epoch() {
-    let world = World::new("adapters").await;
+    let world = OperatorWorld::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let service = "svc";
-    let route = Route {
+    let route = SliceRoute {
         namespace: namespace.into(),
         service: service.to_owned(),
         port_name: "postgres".into(),
@@ -88,7 +91,7 @@ async fn a_slice_passes_validation_and_keeps_its_epoch() {
         },
         labels: BTreeMap::new(),
     };
-    let target = Target {
+    let target = EndpointTarget {
         pod: "pg-0".into(),
         uid: "u".into(),
         addresses: vec!["10.1.2.3".parse().unwrap(), "fd00::3".parse().unwrap()],
@@ -111,7 +114,7 @@ async fn a_slice_passes_validation_and_keeps_its_epoch() {
 
 #[tokio::test]
 async fn a_status_of_another_object_is_refused() {
-    let world = World::new("adapters").await;
+    let world = OperatorWorld::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let set: StatefulSet = object(json!({"apiVersion": "apps/v1", "kind": "StatefulSet",
         "metadata": {"name": "set", "namespace": namespace},
@@ -128,7 +131,7 @@ async fn a_status_of_another_object_is_refused() {
 
 #[tokio::test]
 async fn a_named_watch_reports_changes_and_absence() {
-    let world = World::new("adapters").await;
+    let world = OperatorWorld::new("adapters").await;
     let (calls, namespace) = (world.calls.clone(), world.namespace.as_str());
     let watches = kube::Client::try_from(for_watches(administrator_config().await)).unwrap();
     let name = "map";
@@ -137,9 +140,9 @@ async fn a_named_watch_reports_changes_and_absence() {
             "metadata": {"name": name, "namespace": namespace}, "data": {"k": value}}))
     };
     let watch = Watch::<ConfigMap>::named(watches.clone(), namespace, name);
-    let first = watch.wait_for_first_list(Duration::from_secs(5)).await.unwrap();
-    assert_eq!(first.lookup(name), Lookup::Missing);
     let mut seen = watch.subscribe();
+    let listed = seen.wait_for(|seen| seen.lookup(name) == Lookup::Missing);
+    tokio::time::timeout(Duration::from_secs(5), listed).await.unwrap().unwrap();
     let mut last = None;
     for value in ["a", "b"] {
         last = Some(calls.apply(FieldManager::OPERATOR, &map(value)).await.unwrap());

@@ -11,20 +11,24 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 use kubernetes::FieldManager;
 use kubernetes::events::EventRecorder;
 use operator::backups::{BackupsContext, reconcile_backups};
-use operator::metrics::Metrics;
+use operator::metrics::ReconcileMetrics;
 use serde_json::{Value, json};
 
 use crate::fixtures::cluster_without_agents;
-use crate::world::{self, IDENTITY, World};
+use crate::world::{self, IDENTITY, OperatorWorld};
 
 /// Returns the context of an operator with the rights that the chart grants.
-pub(crate) async fn context(world: &World) -> BackupsContext {
+pub(crate) async fn context(world: &OperatorWorld) -> BackupsContext {
     let calls = world.as_user(IDENTITY).await.calls;
-    BackupsContext::new(calls.clone(), EventRecorder::new(calls, "operator", "test"), Metrics::default())
+    BackupsContext::new(
+        calls.clone(),
+        EventRecorder::new(calls, "operator", "test"),
+        ReconcileMetrics::default(),
+    )
 }
 
 /// Writes `status.backup`, as the leader does.
-pub(crate) async fn report(world: &World, backup: &Value) {
+pub(crate) async fn report(world: &OperatorWorld, backup: &Value) {
     let cluster = world.cluster("pg").await;
     let status = json!({"backup": backup});
     world.calls.apply_status(FieldManager::AGENT_STATUS, &cluster, &status).await.unwrap();

@@ -12,18 +12,18 @@ use serde_json::{Value, json};
 use crate::fake_agents::FakeAgents;
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// The scheduler's message for a pod whose claim gets no volume.
 const NO_VOLUME: &str = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
 
-async fn member_settings(world: &World) -> Option<MemberSettings> {
+async fn member_settings(world: &OperatorWorld) -> Option<MemberSettings> {
     let map = world.get(&world::CONFIG_MAP, &names::settings("pg")).await?;
     MemberSettings::from_json(map["data"][names::SETTINGS_KEY].as_str()?).ok()
 }
 
 /// Marks a pod as unschedulable, as the scheduler would. Returns an error if the pod is gone.
-async fn mark_unschedulable(world: &World, pod: &str) -> Result<(), &'static str> {
+async fn mark_unschedulable(world: &OperatorWorld, pod: &str) -> Result<(), &'static str> {
     let condition =
         json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": NO_VOLUME});
     let status = json!({"phase": "Pending", "conditions": [condition]});
@@ -32,7 +32,7 @@ async fn mark_unschedulable(world: &World, pod: &str) -> Result<(), &'static str
 
 #[tokio::test]
 async fn everything_may_be_corrected_until_there_is_data() {
-    let world = World::new("corrected").await;
+    let world = OperatorWorld::new("corrected").await;
     let _operator = TestOperator::start(&world).await;
     let wrong = json!({"instances": 1, "image": "registry.test/mine:18",
         "storage": {"size": "2Gi", "storageClass": "no-such"},

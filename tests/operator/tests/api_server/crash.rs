@@ -14,7 +14,7 @@ use crate::dump::{Dump, difference, dump};
 use crate::fake_agents::FakeAgents;
 use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// No action needs this many writes.
 const MAX_WRITES: usize = 80;
@@ -40,7 +40,7 @@ fn spec(policy: &str) -> Value {
 
 impl UserAction {
     /// Creates the state in which the action begins, without any crash.
-    async fn prepare(self, world: &World) {
+    async fn prepare(self, world: &OperatorWorld) {
         if self == Self::Create {
             return;
         }
@@ -54,7 +54,7 @@ impl UserAction {
         }
     }
 
-    async fn perform(self, world: &World) {
+    async fn perform(self, world: &OperatorWorld) {
         match self {
             Self::Create | Self::CreateAgain => drop(world.create("pg", spec("Retain")).await),
             Self::ScaleUp => drop(world.edit("pg", json!({"instances": 3})).await),
@@ -62,7 +62,7 @@ impl UserAction {
         }
     }
 
-    async fn wait_until_done(self, world: &World) {
+    async fn wait_until_done(self, world: &OperatorWorld) {
         match self {
             Self::DeleteRetaining | Self::DeleteAll => wait_until_all_gone(world).await,
             _ => drop(world.wait_until_healthy("pg").await),
@@ -71,7 +71,7 @@ impl UserAction {
 }
 
 /// Waits until the cluster and everything that it owned is gone.
-async fn wait_until_all_gone(world: &World) {
+async fn wait_until_all_gone(world: &OperatorWorld) {
     wait::until("the end of the cluster", async || {
         let mut left = Vec::new();
         for kind in world::KINDS {
@@ -91,7 +91,7 @@ async fn wait_until_all_gone(world: &World) {
 /// Crashes the operator after `writes` writes. Returns the final state and, if no crash happened, all its
 /// writes.
 async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
-    let world = World::new("crash").await;
+    let world = OperatorWorld::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");
     action.prepare(&world).await;
     let began = Instant::now();

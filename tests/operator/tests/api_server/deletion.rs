@@ -15,21 +15,21 @@ use crate::fake_agents::FakeAgents;
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
-async fn cluster_with_policy(name: &str, policy: &str) -> (World, TestOperator, FakeAgents) {
+async fn cluster_with_policy(name: &str, policy: &str) -> (OperatorWorld, TestOperator, FakeAgents) {
     let spec = json!({"storage": {"size": "1Gi"}, "instances": 2, "deletionPolicy": policy});
     settled_cluster(name, spec, 500).await
 }
 
 /// Adds or removes a finalizer, to simulate a pod that stops slowly.
-async fn hold_pod(world: &World, pod: &str, slow: bool) {
+async fn hold_pod(world: &OperatorWorld, pod: &str, slow: bool) {
     let finalizers = if slow { json!(["tests.matriarch.dev/slow"]) } else { Value::Null };
     world.merge(&world::POD, pod, &json!({"metadata": {"finalizers": finalizers}})).await;
 }
 
 /// Returns the passwords and the key of the certificate authority.
-async fn credentials(world: &World) -> Vec<Option<Value>> {
+async fn credentials(world: &OperatorWorld) -> Vec<Option<Value>> {
     let mut values = Vec::new();
     for (name, key) in [("pg-app", "password"), ("pg-superuser", "password"), ("pg-ca", "ca.key")] {
         values.push(world.get(&world::SECRET, name).await.map(|secret| secret["data"][key].clone()));
@@ -38,12 +38,12 @@ async fn credentials(world: &World) -> Vec<Option<Value>> {
 }
 
 /// Whether the object exists and is not being deleted.
-async fn is_alive(world: &World, kind: &world::ResourceKind, name: &str) -> bool {
+async fn is_alive(world: &OperatorWorld, kind: &world::ResourceKind, name: &str) -> bool {
     world.get(kind, name).await.is_some_and(|there| there["metadata"]["deletionTimestamp"].is_null())
 }
 
 /// Asserts that the objects exist that members need for a clean stop.
-async fn assert_needed_objects_exist(world: &World) {
+async fn assert_needed_objects_exist(world: &OperatorWorld) {
     for (kind, name) in [
         (world::LEASE, names::lease("pg")),
         (world::ROLE, names::member_role("pg")),

@@ -15,7 +15,7 @@ use crate::fake_agents::FakeAgents;
 use crate::fixtures::{minimal_spec, settled_cluster};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, ResourceKind, World};
+use crate::world::{self, OperatorWorld, ResourceKind};
 
 const QUIET_MS: u64 = 400;
 const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
@@ -25,12 +25,17 @@ const SLOW_STOP: Duration = Duration::from_secs(13);
 /// retry.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(6);
 
-async fn cluster_at_rest(name: &str) -> (World, TestOperator, FakeAgents) {
+async fn cluster_at_rest(name: &str) -> (OperatorWorld, TestOperator, FakeAgents) {
     settled_cluster(name, minimal_spec(), QUIET_MS).await
 }
 
 /// Waits until the namespace equals `before` again, and the operator has stopped writing.
-async fn wait_until_restored(world: &World, operator: &TestOperator, before: &crate::dump::Dump, what: &str) {
+async fn wait_until_restored(
+    world: &OperatorWorld,
+    operator: &TestOperator,
+    before: &crate::dump::Dump,
+    what: &str,
+) {
     wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
         // The claim of a surplus member is always retained.

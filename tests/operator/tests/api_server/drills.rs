@@ -14,18 +14,18 @@ use serde_json::{Value, json};
 
 use crate::backups::{context, report};
 use crate::fixtures::{cluster_without_agents, minimal_spec};
-use crate::world::{IDENTITY, World};
+use crate::world::{IDENTITY, OperatorWorld};
 
 const DRILL_CLUSTER: &str = "pg-drill";
 
 /// Runs one step with a new operator, which remembers nothing of earlier steps.
-async fn step(world: &World) -> RestoreDrillStatus {
+async fn step(world: &OperatorWorld) -> RestoreDrillStatus {
     Box::pin(reconcile_backups(&context(world).await, &world.namespace, "pg")).await.unwrap();
     world.status("pg").await.restore_drill.unwrap_or_default()
 }
 
 /// Makes a drill due by backdating the last one.
-async fn make_due(world: &World) {
+async fn make_due(world: &OperatorWorld) {
     let long_ago = Timestamp::now() - SignedDuration::from_hours(3);
     let last =
         json!({"startedAt": long_ago.strftime("%FT%TZ").to_string(), "duration": "90s", "passed": true});
@@ -33,7 +33,7 @@ async fn make_due(world: &World) {
     world.calls.apply_status(FieldManager::DRILL_STATUS, &world.cluster("pg").await, &status).await.unwrap();
 }
 
-async fn temporary(world: &World) -> Option<PostgresCluster> {
+async fn temporary(world: &OperatorWorld) -> Option<PostgresCluster> {
     world.api().get_opt(DRILL_CLUSTER).await.unwrap()
 }
 

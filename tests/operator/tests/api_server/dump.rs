@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
-use crate::world::{self, KINDS, World};
+use crate::world::{self, KINDS, OperatorWorld};
 
 /// Irrelevant fields that differ between equivalent clusters.
 const IGNORED_FIELDS: [&str; 10] = [
@@ -25,7 +25,7 @@ const IGNORED_FIELDS: [&str; 10] = [
 /// Objects by kind and name.
 pub(crate) type Dump = BTreeMap<String, Value>;
 
-pub(crate) async fn dump(world: &World) -> Dump {
+pub(crate) async fn dump(world: &OperatorWorld) -> Dump {
     let mut objects = BTreeMap::new();
     for kind in KINDS {
         for mut object in world.all(&kind).await {
@@ -91,7 +91,7 @@ fn compare(at: &str, one: &Value, other: &Value, report: &mut String) {
 struct Placeholders(Vec<(String, String)>);
 
 impl Placeholders {
-    fn of(world: &World, objects: &BTreeMap<String, Value>) -> Self {
+    fn of(world: &OperatorWorld, objects: &BTreeMap<String, Value>) -> Self {
         let mut placeholders = vec![(world.namespace.clone(), "<namespace>".to_owned())];
         let mut add = |found: &Value, placeholder: String| {
             if let Some(found) = found.as_str().filter(|found| !found.is_empty()) {

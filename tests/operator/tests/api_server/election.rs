@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::fixtures::spec_with_instances;
 use crate::wait;
-use crate::world::{self, KUBECONFIG, World};
+use crate::world::{self, KUBECONFIG, OperatorWorld};
 
 /// The Lease expires after 15 s without a renewal, and is checked every 2 s.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ struct OperatorProcess {
 }
 
 impl OperatorProcess {
-    fn start(world: &World, identity: &str) -> Self {
+    fn start(world: &OperatorWorld, identity: &str) -> Self {
         let directory = std::env::temp_dir().join(&world.namespace);
         std::fs::create_dir_all(&directory).unwrap();
         let log = directory.join(format!("{identity}.log"));
@@ -57,12 +57,12 @@ impl Drop for OperatorProcess {
     }
 }
 
-async fn holder(world: &World) -> Option<String> {
+async fn holder(world: &OperatorWorld) -> Option<String> {
     let lease = world.get(&world::LEASE, "matriarch-operator").await?;
     Some(lease["spec"]["holderIdentity"].as_str()?.to_owned())
 }
 
-async fn assert_service_is_recreated(world: &World) {
+async fn assert_service_is_recreated(world: &OperatorWorld) {
     world.delete(&world::SERVICE, &names::read_service("pg")).await;
     world.wait_for_object(&world::SERVICE, &names::read_service("pg")).await;
 }
@@ -70,7 +70,7 @@ async fn assert_service_is_recreated(world: &World) {
 #[tokio::test]
 async fn one_acts_and_the_other_takes_over() {
     assert!(Kubeconfig::read_from(std::env::var_os(KUBECONFIG).expect(KUBECONFIG)).is_ok());
-    let world = World::new("election").await;
+    let world = OperatorWorld::new("election").await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "matriarch-operator"}});
     world.create_object(&world::LEASE, lease).await;
     let one = OperatorProcess::start(&world, "one");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::fake_agents::FakeAgents;
 use crate::operator_process::TestOperator;
-use crate::world::World;
+use crate::world::OperatorWorld;
 
 /// The smallest spec. The schema's default gives it three members.
 pub(crate) fn minimal_spec() -> Value {
@@ -20,8 +20,8 @@ pub(crate) fn spec_with_instances(instances: u32) -> Value {
 
 /// Creates the cluster `pg` in a new namespace, and waits until it is healthy. The operator and the agents
 /// run until they are dropped.
-pub(crate) async fn healthy_cluster(topic: &str, spec: Value) -> (World, TestOperator, FakeAgents) {
-    let world = World::new(topic).await;
+pub(crate) async fn healthy_cluster(topic: &str, spec: Value) -> (OperatorWorld, TestOperator, FakeAgents) {
+    let world = OperatorWorld::new(topic).await;
     let operator = TestOperator::start(&world).await;
     let agents = FakeAgents::start(&world, "pg");
     world.create("pg", spec).await;
@@ -34,14 +34,14 @@ pub(crate) async fn settled_cluster(
     topic: &str,
     spec: Value,
     quiet_ms: u64,
-) -> (World, TestOperator, FakeAgents) {
+) -> (OperatorWorld, TestOperator, FakeAgents) {
     let (world, operator, agents) = healthy_cluster(topic, spec).await;
     operator.wait_until_quiet(Duration::from_millis(quiet_ms)).await;
     (world, operator, agents)
 }
 
 /// Creates a settled cluster of one member, and stops its agents.
-pub(crate) async fn cluster_without_agents(topic: &str) -> (World, TestOperator) {
+pub(crate) async fn cluster_without_agents(topic: &str) -> (OperatorWorld, TestOperator) {
     let (world, operator, agents) = settled_cluster(topic, spec_with_instances(1), 500).await;
     drop(agents);
     (world, operator)

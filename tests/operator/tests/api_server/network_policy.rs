@@ -9,9 +9,9 @@ use serde_json::json;
 use crate::fixtures::minimal_spec;
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
-async fn wait_for_policy(world: &World, wanted: bool, what: &str) {
+async fn wait_for_policy(world: &OperatorWorld, wanted: bool, what: &str) {
     wait::until(what, async || {
         let there = world.get(&world::NETWORK_POLICY, &names::network_policy("pg")).await;
         if there.is_some() == wanted { Ok(()) } else { Err(there) }
@@ -21,7 +21,7 @@ async fn wait_for_policy(world: &World, wanted: bool, what: &str) {
 
 #[tokio::test]
 async fn the_policy_follows_the_spec_and_yields_to_a_policy_of_the_user() {
-    let world = World::new("policy").await;
+    let world = OperatorWorld::new("policy").await;
     let _operator = TestOperator::start(&world).await;
     world.create("pg", minimal_spec()).await;
     wait_for_policy(&world, true, "a policy by default").await;

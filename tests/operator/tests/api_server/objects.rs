@@ -21,7 +21,7 @@ use crate::fake_agents::FakeAgents;
 use crate::fixtures::{healthy_cluster, minimal_spec, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// Whether the object outlives a cluster that is deleted with `Retain`, and therefore has no owner (K15).
 fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
@@ -32,7 +32,7 @@ fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
 }
 
 /// Asserts that the cluster owns every object with its label, except the retained ones, which have no owner.
-async fn assert_owners(world: &World, cluster: &PostgresCluster) {
+async fn assert_owners(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     for kind in world::KINDS {
         if kind == world::CLUSTER || kind == world::POD {
@@ -59,7 +59,7 @@ async fn assert_owners(world: &World, cluster: &PostgresCluster) {
 }
 
 /// Asserts the properties that the objects of every cluster must have.
-async fn assert_all_objects(world: &World, cluster: &PostgresCluster) {
+async fn assert_all_objects(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let (write, read) = services_of(cluster);
     assert_owners(world, cluster).await;
@@ -87,7 +87,7 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
 
 /// The write and read Services have no selector, and the operator's EndpointSlices use their port name (K1,
 /// K2).
-async fn assert_services(world: &World, name: &str, write: &str, read: &str) {
+async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &str) {
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
     assert_eq!(headless.cluster_ip.as_deref(), Some("None"));
@@ -109,7 +109,7 @@ async fn assert_services(world: &World, name: &str, write: &str, read: &str) {
 }
 
 /// The URIs must have keepalive and timeout settings, so that connections to a vanished node end (K6).
-async fn assert_secrets(world: &World, cluster: &PostgresCluster, write: &str) {
+async fn assert_secrets(world: &OperatorWorld, cluster: &PostgresCluster, write: &str) {
     let name = cluster.name_any();
     let data = |secret: Secret| -> BTreeMap<String, String> {
         let data = secret.data.unwrap_or_default();
@@ -146,7 +146,7 @@ async fn assert_secrets(world: &World, cluster: &PostgresCluster, write: &str) {
 }
 
 /// Members may access only the objects of their own cluster (K17).
-async fn assert_rights(world: &World, cluster: &PostgresCluster, write: &str, read: &str) {
+async fn assert_rights(world: &OperatorWorld, cluster: &PostgresCluster, write: &str, read: &str) {
     let name = cluster.name_any();
     let account: ServiceAccount = world.api().get(&names::member_role(&name)).await.unwrap();
     assert_eq!(account.automount_service_account_token, Some(false));
@@ -179,7 +179,7 @@ async fn assert_rights(world: &World, cluster: &PostgresCluster, write: &str, re
 
 /// Asserts the StatefulSet's update and retention policies, and the security settings of its pods (K9, K12,
 /// K13).
-async fn assert_stateful_set(world: &World, cluster: &PostgresCluster) {
+async fn assert_stateful_set(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let set: StatefulSet = world.api().get(&names::stateful_set(&name)).await.unwrap();
     let spec = set.spec;
@@ -214,7 +214,7 @@ async fn assert_stateful_set(world: &World, cluster: &PostgresCluster) {
 
 #[tokio::test]
 async fn the_smallest_cluster_has_every_object() {
-    let world = World::new("objects").await;
+    let world = OperatorWorld::new("objects").await;
     let operator = TestOperator::start(&world).await;
     let made = world.create("pg", minimal_spec()).await;
     let record = world.wait_for_record("pg").await;
@@ -241,7 +241,7 @@ async fn the_smallest_cluster_has_every_object() {
 
 #[tokio::test]
 async fn every_example_has_its_objects() {
-    let world = World::new("examples").await;
+    let world = OperatorWorld::new("examples").await;
     let _operator = TestOperator::start(&world).await;
     let mut agents = Vec::new();
     let mut all = Vec::new();
@@ -304,7 +304,7 @@ async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
 /// Fails if the operator replaces the user's password, or writes to a Secret that has another purpose.
 #[tokio::test]
 async fn a_secret_with_a_password_that_was_there_first_is_adopted() {
-    let world = World::new("adopted").await;
+    let world = OperatorWorld::new("adopted").await;
     let make = async |name: &str, entries: serde_json::Value| {
         let secret =
             json!({"metadata": {"name": name}, "type": "kubernetes.io/basic-auth", "stringData": entries});

@@ -16,13 +16,13 @@ use operator::apply::Applier;
 use operator::backoff::Backoff;
 use operator::build::network_policy::OperatorPods;
 use operator::config::Defaults;
-use operator::metrics::Metrics;
-use operator::reconcile::{Context, ElectionPauses, handle_error, reconcile};
+use operator::metrics::ReconcileMetrics;
+use operator::reconcile::{ElectionPauses, ReconcileContext, handle_error, reconcile};
 use tokio::runtime::Runtime;
 
 use crate::traffic::Traffic;
 use crate::wait;
-use crate::world::{CALL_TIMEOUT, World, operator_config};
+use crate::world::{CALL_TIMEOUT, OperatorWorld, operator_config};
 
 /// Returns the operator's configuration, including the images for clusters that name none.
 pub(crate) fn defaults() -> Defaults {
@@ -43,13 +43,13 @@ pub(crate) struct TestOperator {
 }
 
 impl TestOperator {
-    pub(crate) async fn start(world: &World) -> Self {
+    pub(crate) async fn start(world: &OperatorWorld) -> Self {
         Self::start_with(world, defaults(), None).await
     }
 
     /// Starts an operator with these defaults. If `writes` is set, the operator crashes after that many
     /// writes.
-    pub(crate) async fn start_with(world: &World, defaults: Defaults, writes: Option<usize>) -> Self {
+    pub(crate) async fn start_with(world: &OperatorWorld, defaults: Defaults, writes: Option<usize>) -> Self {
         let config = operator_config().await;
         let traffic = Traffic::new(writes);
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -100,9 +100,9 @@ impl Drop for TestOperator {
 }
 
 /// Builds the context of a reconciliation. Tests that call `reconcile` directly use it too.
-pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<Context> {
-    Arc::new(Context {
-        turns: tokio::sync::Semaphore::new(4),
+pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext> {
+    Arc::new(ReconcileContext {
+        reconcile_slots: tokio::sync::Semaphore::new(4),
         events: EventRecorder::new(calls.clone(), "matriarch-operator", "under-test"),
         applier: Applier::new(calls),
         operator_pods: OperatorPods {
@@ -110,7 +110,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<Context> {
             labels: [("app.kubernetes.io/name".to_owned(), "matriarch-operator".to_owned())].into(),
         },
         defaults,
-        metrics: Metrics::default(),
+        metrics: ReconcileMetrics::default(),
         backoff: Backoff::default(),
         election_pauses: ElectionPauses::default(),
     })

@@ -21,7 +21,7 @@ use crate::fake_agents::{route, target};
 use crate::fixtures::{cluster_without_agents, minimal_spec};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, IDENTITY, ResourceKind, World};
+use crate::world::{self, IDENTITY, OperatorWorld, ResourceKind};
 
 const EVENT: ResourceKind =
     ResourceKind { group: "events.k8s.io", version: "v1", kind: "Event", plural: "events" };
@@ -38,7 +38,7 @@ enum DryRun {
 }
 
 impl DryRun {
-    async fn send(self, user: &World, kind: &ResourceKind) -> kube::Result<()> {
+    async fn send(self, user: &OperatorWorld, kind: &ResourceKind) -> kube::Result<()> {
         let api: Api<DynamicObject> = user.dynamic(kind);
         let post = PostParams { dry_run: true, ..PostParams::default() };
         let patch = PatchParams { dry_run: true, ..PatchParams::default() };
@@ -61,7 +61,7 @@ impl DryRun {
 }
 
 /// Waits until a policy refuses the request with the message `why`. The policy may not be in effect at first.
-async fn assert_refused(user: &World, kind: &ResourceKind, request: DryRun, why: &str) {
+async fn assert_refused(user: &OperatorWorld, kind: &ResourceKind, request: DryRun, why: &str) {
     wait::until_within(Duration::from_secs(10), &format!("{request:?} is refused: {why}"), async || {
         match request.clone().send(user, kind).await {
             Err(kube::Error::Api(status)) if status.message.contains(why) => Ok(()),
@@ -71,7 +71,7 @@ async fn assert_refused(user: &World, kind: &ResourceKind, request: DryRun, why:
     .await;
 }
 
-async fn assert_allowed(user: &World, kind: &ResourceKind, request: DryRun) {
+async fn assert_allowed(user: &OperatorWorld, kind: &ResourceKind, request: DryRun) {
     let what = format!("{request:?}");
     request.send(user, kind).await.unwrap_or_else(|error| panic!("{what}: {error}"));
 }
@@ -260,8 +260,8 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
 
 #[tokio::test]
 async fn a_cluster_in_kube_system_is_refused() {
-    let everywhere = World::new("elsewhere").await;
-    let world = World { namespace: "kube-system".to_owned(), ..everywhere };
+    let everywhere = OperatorWorld::new("elsewhere").await;
+    let world = OperatorWorld { namespace: "kube-system".to_owned(), ..everywhere };
     let operator = TestOperator::start(&world).await;
     world.create("pg", minimal_spec()).await;
     let pieces = ["no databases in kube-system", "admissionPolicy.operator"];
@@ -279,7 +279,7 @@ async fn a_cluster_in_kube_system_is_refused() {
 #[tokio::test]
 async fn roles_and_databases_are_passed_on() {
     let (world, _operator) = cluster_without_agents("databases").await;
-    let apart = World::new("databases-apart").await;
+    let apart = OperatorWorld::new("databases-apart").await;
     world.edit("pg", json!({"databaseNamespaces": [apart.namespace]})).await;
     let reference = json!({"name": "pg", "namespace": world.namespace});
     for place in [&world, &apart] {
@@ -317,7 +317,7 @@ async fn roles_and_databases_are_passed_on() {
     world.delete(&world::CLUSTER, "pg").await;
     wait::until("the end of the roles", async || {
         pass_on().await;
-        let left = [&world, &apart].map(world::World::api::<api::PostgresRole>);
+        let left = [&world, &apart].map(world::OperatorWorld::api::<api::PostgresRole>);
         for roles in left {
             if roles.get_opt("shop").await.unwrap().is_some() {
                 return Err("there");

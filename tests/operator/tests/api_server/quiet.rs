@@ -12,12 +12,12 @@ use crate::fake_agents::FakeAgents;
 use crate::fixtures::{minimal_spec, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{KINDS, World};
+use crate::world::{KINDS, OperatorWorld};
 
 const REST: Duration = Duration::from_secs(11);
 
 /// Returns the `resourceVersion` of every object.
-async fn versions(world: &World) -> BTreeMap<String, String> {
+async fn versions(world: &OperatorWorld) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for kind in KINDS {
         for object in world.all(&kind).await {
@@ -39,7 +39,7 @@ async fn assert_no_writes(operator: &TestOperator, whose: &str) {
 
 #[tokio::test]
 async fn l2_a_cluster_at_rest_costs_no_write() {
-    let world = World::new("quiet").await;
+    let world = OperatorWorld::new("quiet").await;
     let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     world.create("pg", minimal_spec()).await;

@@ -19,10 +19,10 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
-use wire::{Answer, Question};
+use wire::{LostRecordReply, Question};
 
 use crate::fixtures::{healthy_cluster, spec_with_instances};
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// Long enough for the operator to ask the members three times.
 const OBSERVATION_TIME: Duration = Duration::from_secs(9);
@@ -31,7 +31,7 @@ type Answers = Arc<Mutex<BTreeMap<String, Kept>>>;
 
 /// Starts a listener for each member that replies from `answers`, and writes its address into the pod's
 /// status.
-async fn listen(world: &World, cluster: &str, answers: &Answers) {
+async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
     let secret = world.calls.get::<Secret>(&world.namespace, &names::peer_secret(cluster)).await.unwrap();
     let data = secret.unwrap().data.unwrap();
     let text = |key: &str| String::from_utf8(data[key].0.clone()).unwrap();
@@ -51,7 +51,7 @@ async fn listen(world: &World, cluster: &str, answers: &Answers) {
                 let mut buffer = Vec::new();
                 let Ok(asked) = wire::frame::read(&mut stream, &mut buffer).await else { continue };
                 assert_eq!(Question::from_frame(asked), Some(Question::LostRecord));
-                let answer = Answer { kept: answers.lock().unwrap().get(&name).cloned() };
+                let answer = LostRecordReply { kept: answers.lock().unwrap().get(&name).cloned() };
                 // The operator may have closed the connection already.
                 let _ = stream.write_all(&wire::frame::encode(&answer).unwrap()).await;
                 let _ = stream.shutdown().await;

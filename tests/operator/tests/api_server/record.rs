@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::fixtures::{healthy_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// Long enough for a reconciliation after a watch event, and for the requeue five seconds later.
 const OBSERVATION_TIME: Duration = Duration::from_secs(7);
@@ -56,7 +56,7 @@ async fn an_edited_record_is_reported_and_left_alone() {
 
 #[tokio::test]
 async fn a_record_of_another_cluster_is_not_taken() {
-    let world = World::new("foreign").await;
+    let world = OperatorWorld::new("foreign").await;
     let _operator = TestOperator::start(&world).await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": names::lease("pg")},
         "spec": {"holderIdentity": "somebody"}});

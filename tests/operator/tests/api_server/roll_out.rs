@@ -16,7 +16,7 @@ use crate::fake_agents::{FakeAgents, MISSING_IMAGE, NO_NODE};
 use crate::fixtures::{healthy_cluster, minimal_spec, settled_cluster, spec_with_instances};
 use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 const GOOD_IMAGE: &str = "registry.test/postgres:17.6";
 
@@ -25,12 +25,12 @@ fn image_of(pod: &Pod) -> String {
 }
 
 /// Returns the PostgreSQL image in the StatefulSet's pod template.
-async fn template_image(world: &World) -> String {
+async fn template_image(world: &OperatorWorld) -> String {
     let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     set["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap().to_owned()
 }
 
-async fn wait_for_template_image(world: &World, wanted: &str) {
+async fn wait_for_template_image(world: &OperatorWorld, wanted: &str) {
     wait::until(&format!("{wanted} in the StatefulSet"), async || {
         let is = template_image(world).await;
         if is == wanted { Ok(()) } else { Err(is) }
@@ -38,11 +38,11 @@ async fn wait_for_template_image(world: &World, wanted: &str) {
     .await;
 }
 
-async fn images(world: &World) -> Vec<(String, String)> {
+async fn images(world: &OperatorWorld) -> Vec<(String, String)> {
     world.pods("pg").await.iter().map(|pod| (pod.name_any(), image_of(pod))).collect()
 }
 
-async fn wait_until_all_run(world: &World, image: &str) {
+async fn wait_until_all_run(world: &OperatorWorld, image: &str) {
     wait::until_within(Duration::from_secs(120), &format!("{image} everywhere"), async || {
         let there = images(world).await;
         if there.len() == 3 && there.iter().all(|(_, is)| is == image) { Ok(()) } else { Err(there) }

@@ -17,16 +17,16 @@ use crate::fake_agents::{address, route, target};
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// Returns the addresses in the EndpointSlice of `pgwrite`.
-async fn addresses(world: &World) -> Vec<String> {
+async fn addresses(world: &OperatorWorld) -> Vec<String> {
     let slice = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
     let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();
     endpoints.iter().map(|endpoint| endpoint["addresses"][0].as_str().unwrap().to_owned()).collect()
 }
 
-async fn wait_until_emptied(world: &World) {
+async fn wait_until_emptied(world: &OperatorWorld) {
     wait::until("an empty slice", async || {
         let there = addresses(world).await;
         if there.is_empty() { Ok(()) } else { Err(there) }
@@ -35,7 +35,7 @@ async fn wait_until_emptied(world: &World) {
 }
 
 /// Creates a healthy cluster and stops its agents, so that only the operator writes the EndpointSlice.
-async fn routed_cluster(name: &str, instances: u32) -> (World, TestOperator) {
+async fn routed_cluster(name: &str, instances: u32) -> (OperatorWorld, TestOperator) {
     let (world, operator, agents) = settled_cluster(name, spec_with_instances(instances), 700).await;
     drop(agents);
     assert_eq!(addresses(&world).await.len(), 1);

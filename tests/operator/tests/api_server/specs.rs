@@ -15,7 +15,7 @@ use crate::fake_agents::FakeAgents;
 use crate::fixtures::{healthy_cluster, settled_cluster, spec_with_instances};
 use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// A field of the spec, a value for it, and parts of the message that refuses the value.
 type Case = (&'static str, Value, &'static [&'static str]);
@@ -67,7 +67,7 @@ async fn a_refused_spec_changes_nothing_and_heals() {
 }
 
 /// Applies a PostgresCluster as kubectl does.
-async fn apply(world: &World, name: &str, spec: Value) -> kube::Result<()> {
+async fn apply(world: &OperatorWorld, name: &str, spec: Value) -> kube::Result<()> {
     let manifest = json!({"apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster",
         "metadata": {"name": name}, "spec": spec});
     let clusters = world.dynamic(&world::CLUSTER);
@@ -77,7 +77,7 @@ async fn apply(world: &World, name: &str, spec: Value) -> kube::Result<()> {
 /// Fails if the schema requires quotes, or if a refusal names only one mistake at a time.
 #[tokio::test]
 async fn values_need_no_quotes_and_all_wrong_parameters_are_reported_at_once() {
-    let world = World::new("typing").await;
+    let world = OperatorWorld::new("typing").await;
     let _operator = TestOperator::start(&world).await;
     let plain = json!({"storage": {"size": "1Gi"}, "resources": {"limits": {"cpu": 0.5}},
         "postgres": {"parameters": {"random_page_cost": 1.1, "jit": false, "max_connections": 200}}});
@@ -187,7 +187,7 @@ async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_membe
 
 #[tokio::test]
 async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_option() {
-    let world = World::new("host").await;
+    let world = OperatorWorld::new("host").await;
     let allowed = || Defaults { allow_host_access: true, ..defaults() };
     let operator = TestOperator::start_with(&world, allowed(), None).await;
     let _agents = FakeAgents::start(&world, "pg");
@@ -225,7 +225,7 @@ async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_optio
 
 #[tokio::test]
 async fn a_foreign_object_with_a_needed_name_is_reported_and_left_alone() {
-    let world = World::new("taken").await;
+    let world = OperatorWorld::new("taken").await;
     let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "orders"},
@@ -249,7 +249,7 @@ async fn a_foreign_object_with_a_needed_name_is_reported_and_left_alone() {
 
 #[tokio::test]
 async fn a_version_without_an_image_is_reported_and_heals_by_another_operator() {
-    let world = World::new("noimage").await;
+    let world = OperatorWorld::new("noimage").await;
     let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     world.create("pg", json!({"storage": {"size": "1Gi"}, "instances": 1, "version": 16})).await;
@@ -267,7 +267,7 @@ async fn a_version_without_an_image_is_reported_and_heals_by_another_operator() 
 #[tokio::test]
 async fn images_by_digest_reach_the_pods_as_they_are_written() {
     let digest = format!("sha256:{}", "5e".repeat(32));
-    let world = World::new("digest").await;
+    let world = OperatorWorld::new("digest").await;
     let mut ours = defaults();
     ours.agent_image = format!("registry.test/matriarch@{digest}");
     ours.images.insert(17, format!("registry.test/postgres:17.6@{digest}"));
@@ -313,7 +313,7 @@ async fn manifests_of_the_first_release_are_accepted() {
     files.push(released.join("clusters/orders/postgrescluster.json"));
     for (number, file) in files.iter().enumerate() {
         let mut manifest: Value = serde_yaml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
-        let world = World::new(&format!("released-{number}")).await;
+        let world = OperatorWorld::new(&format!("released-{number}")).await;
         let _operator = TestOperator::start(&world).await;
         manifest["metadata"] = json!({"name": "pg"});
         manifest["status"] = json!({});

@@ -9,7 +9,7 @@ use api::names;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
-use operator::reconcile::{Context, reconcile};
+use operator::reconcile::{ReconcileContext, reconcile};
 use serde_json::json;
 
 use crate::dump::{difference, dump};
@@ -18,16 +18,16 @@ use crate::fixtures::spec_with_instances;
 use crate::operator_process::{TestOperator, context, defaults, recorded_calls};
 use crate::traffic::Traffic;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
-async fn reconcile_cached(context: &Arc<Context>, old: &PostgresCluster) {
+async fn reconcile_cached(context: &Arc<ReconcileContext>, old: &PostgresCluster) {
     // Ignore the result: the test checks only the writes.
     let _ = reconcile(Arc::new(DeserializeGuard(Ok(old.clone()))), context.clone()).await;
 }
 
 #[tokio::test]
 async fn an_old_object_from_the_cache_decides_nothing() {
-    let world = World::new("stale").await;
+    let world = OperatorWorld::new("stale").await;
     let operator = TestOperator::start(&world).await;
     let agents = FakeAgents::start(&world, "pg");
     world.create("pg", spec_with_instances(2)).await;

@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use crate::fake_agents::FakeAgents;
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{self, World};
+use crate::world::{self, OperatorWorld};
 
 /// Creates a storage class for this namespace, without a working provisioner.
-async fn create_class(world: &World, expands: bool) -> String {
+async fn create_class(world: &OperatorWorld, expands: bool) -> String {
     let name = format!("{}-{}", world.namespace, if expands { "grows" } else { "stays" });
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
         "provisioner": "test.invalid/none", "allowVolumeExpansion": expands});
@@ -30,7 +30,7 @@ async fn create_class(world: &World, expands: bool) -> String {
 }
 
 /// Marks all claims as bound, as a provisioner would, because the API server lets only bound claims grow.
-async fn bind_claims(world: &World) {
+async fn bind_claims(world: &OperatorWorld) {
     for claim in world.all(&world::CLAIM).await {
         let name = claim["metadata"]["name"].as_str().unwrap();
         let bound = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
@@ -44,7 +44,7 @@ fn requested(object: &Value) -> &Value {
 
 #[tokio::test]
 async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
-    let world = World::new("grows").await;
+    let world = OperatorWorld::new("grows").await;
     let operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     let class = create_class(&world, true).await;
@@ -78,7 +78,7 @@ async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
 
 #[tokio::test]
 async fn a_class_that_does_not_allow_growth_is_reported() {
-    let world = World::new("stays").await;
+    let world = OperatorWorld::new("stays").await;
     let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     let class = create_class(&world, false).await;

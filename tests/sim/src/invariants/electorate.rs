@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ha::{Electorate, Incarnation, MemberId, Names, Purpose, Record, Upstream, WhenShort};
 
 use crate::member::Member;
-use crate::wal::WalRecord;
+use crate::wal::SimWalRecord;
 use crate::world::World;
 
 impl World {
@@ -27,7 +27,7 @@ impl World {
 
     /// How many of these members have flushed this WAL record. A member whose volume was lost since then
     /// cannot be checked, so it counts.
-    pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: WalRecord) -> usize {
+    pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
         };

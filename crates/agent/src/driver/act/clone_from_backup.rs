@@ -8,7 +8,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use backup::{Backup, PgBackRest};
+use backup::{BackupInfo, PgBackRest};
 use ha::{Lsn, Record, Timeline, Upstream};
 use postgres::command::controldata;
 use postgres::durable;
@@ -31,7 +31,7 @@ const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 /// A backup from which this member can be cloned.
 pub(super) struct CloneSource {
     repository: PgBackRest,
-    backup: Backup,
+    backup: BackupInfo,
     /// Whether to try the backup before the leader: the database is large, and little was written since the
     /// backup.
     pub(super) is_preferred: bool,

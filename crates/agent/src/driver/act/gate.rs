@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use ha::Gate;
-use postgres::settings::{GateState, Settings};
+use postgres::settings::{GateState, ServerSettings};
 
 use crate::driver::context::Context;
 
@@ -85,7 +85,7 @@ impl Drop for ReconfigureOnDrop<'_> {
 
 /// Reloads at once, because clients are waiting, and only then verifies that the postmaster has read the
 /// file.
-async fn reload_with_open_gate(context: &Context, settings: &Settings) -> anyhow::Result<()> {
+async fn reload_with_open_gate(context: &Context, settings: &ServerSettings) -> anyhow::Result<()> {
     settings.write_hba(&context.layout).await?;
     context.postmaster.reload()?;
     tokio::time::sleep(VERIFY_DELAY).await;

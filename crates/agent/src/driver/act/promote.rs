@@ -15,7 +15,7 @@ use postgres::checkpoint::checkpoint;
 use postgres::promote::PromoteError;
 use postgres::replication::slots::slots;
 use postgres::roles::member_roles;
-use postgres::settings::{GateState, Settings};
+use postgres::settings::{GateState, ServerSettings};
 use postgres::stall::Sample;
 
 use super::planted_history::{forget_planted_history, plant_history};
@@ -121,7 +121,7 @@ pub(super) async fn promote(
 
 /// Closes the gate and sets `synchronous_standby_names` with one reload, before any client can commit. The
 /// setting changes from one non-empty value to another, so commits always wait for standbys (I7).
-async fn close_gate(context: &Context, session: &Session, settings: &Settings) -> anyhow::Result<()> {
+async fn close_gate(context: &Context, session: &Session, settings: &ServerSettings) -> anyhow::Result<()> {
     let already_closed = context.server_facts.get().closed_by_this_agent;
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     settings.write_protocol(&context.layout).await?;

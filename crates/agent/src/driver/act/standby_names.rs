@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use ha::{Names, Record};
-use postgres::replication::standby_names::put_in_force;
+use postgres::replication::standby_names::apply_standby_names;
 use postgres::replication::standbys::end_walsenders;
 
 use crate::driver::context::Context;
@@ -60,7 +60,7 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     let session = context.session().await?;
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     let settings = context.configuration(None, names, context.server_facts.get().gate_state())?;
-    put_in_force(&context.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
+    apply_standby_names(&context.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
     // Each walsender reloads its own copy of the value at an unknown time. Restart them, because a new
     // walsender starts with the current value (§6).
     end_walsenders(&session, None).await?;

@@ -25,7 +25,7 @@ use super::upstream_after_rewind::{self, ensure_same_timeline};
 use crate::clock;
 use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
-use crate::postmaster::{PostmasterState, StartCommand};
+use crate::postmaster::{PostmasterCommand, PostmasterState};
 
 /// A standby that rejects connections for this long counts as started. Waiting longer could block forever,
 /// because the standby may need WAL from its leader first, and gets an upstream only after the start (P29).
@@ -170,7 +170,7 @@ pub(super) async fn launch_with_parameters(
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));
     let mut args = command.args.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
     args.extend(parameters.iter().flat_map(|parameter| ["-c".to_owned(), parameter.clone()]));
-    let command = StartCommand { program: command.program, args, cwd: context.layout.data() };
+    let command = PostmasterCommand { program: command.program, args, cwd: context.layout.data() };
     let pid = context.postmaster.start(command).await?;
     tracing::info!(pid, "started PostgreSQL");
     Ok(())

@@ -14,7 +14,7 @@ use std::time::Duration;
 use api::DurabilityMode;
 use ha::{Instant, StopMode};
 use postgres::promote::{flush_position, in_recovery};
-use postgres::replication::standbys::{Walsender, walsenders};
+use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::checkpointer_pid;
 use postgres::stall::{poll_interval, run_unless_stalled};
 use postgres::{Session, archiver};
@@ -123,14 +123,16 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     let written = flush_position(&session).await?;
     let since = clock::now();
     // An unknown position is neither behind nor caught up (P14).
-    let is_stuck = |sender: &Walsender| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
-    let keeps_up = |sender: &Walsender| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
+    let is_stuck =
+        |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
+    let keeps_up =
+        |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at >= written);
     let mut senders = walsenders(&session).await?;
     while senders.iter().any(is_stuck) && clock::now().since(since) < STUCK_AFTER {
         tokio::time::sleep(POLL_INTERVAL).await;
         senders = walsenders(&session).await?;
     }
-    let stream = |sender: &Walsender| {
+    let stream = |sender: &WalsenderRow| {
         let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };

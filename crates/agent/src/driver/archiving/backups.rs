@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use api::RepositoryStatus;
 use api::backups::{BackupRequest, FailedBackup};
-use backup::{Info, PgBackRest, Retention};
+use backup::{Info, PgBackRest, RetentionPolicy};
 use ha::{MemberName, Timeline};
 use jiff::Timestamp;
 use postgres::timeline_history::History;
@@ -203,8 +203,10 @@ async fn report_progress(destination: &Destination, repository: &PgBackRest, due
 
 /// Removes expired backups. Returns whether there were any.
 async fn expire(repository: &PgBackRest, info: &Info, retention: api::Retention) -> anyhow::Result<bool> {
-    let retention =
-        Retention { full: retention.full.unwrap_or_default(), days: retention.days.unwrap_or_default() };
+    let retention = RetentionPolicy {
+        full: retention.full.unwrap_or_default(),
+        days: retention.days.unwrap_or_default(),
+    };
     let expired = retention.expired(info, Timestamp::now().as_second());
     let all = info.full_backups().count();
     for (index, full) in expired.iter().enumerate() {

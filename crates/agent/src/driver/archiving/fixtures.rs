@@ -1,12 +1,12 @@
 //! Backups for unit tests.
 
-use backup::{Backup, Kind, LsnRange, Range, Sizes, Stored, Timestamps, Version};
+use backup::{BackupInfo, BackupKind, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps};
 use jiff::Timestamp;
 
 /// A backup that took ten seconds.
-pub(super) fn backup(kind: Kind, start: Timestamp) -> Backup {
+pub(super) fn backup(kind: BackupKind, start: Timestamp) -> BackupInfo {
     let start = start.as_second();
-    Backup {
+    BackupInfo {
         label: format!("{start}{kind:?}"),
         kind,
         archive: Range {
@@ -17,7 +17,7 @@ pub(super) fn backup(kind: Kind, start: Timestamp) -> Backup {
         lsn: LsnRange { start: "0/1".to_owned(), stop: "0/2".to_owned() },
         error: Some(false),
         info: Sizes { size: 100, repository: Stored { delta: 7 } },
-        backrest: Version { version: "2.60.0".to_owned() },
+        backrest: PgBackRestVersion { version: "2.60.0".to_owned() },
         annotation: None,
     }
 }

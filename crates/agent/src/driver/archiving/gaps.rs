@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ArchiveGap, GapCause};
-use backup::{Backup, Info};
+use backup::{BackupInfo, Info};
 use ha::Lsn;
 use postgres::durable::run_in_order;
 use postgres::durable_file::DurableFile;
@@ -46,7 +46,7 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
 
 /// Whether a former leader completed this backup after the point at which `history` left its timeline. The
 /// surviving WAL cannot be replayed on it, so another backup is needed, as after a gap (B7).
-pub(in crate::driver) fn is_abandoned(backup: &Backup, history: &History, size: SegmentSize) -> bool {
+pub(in crate::driver) fn is_abandoned(backup: &BackupInfo, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
     timeline != history.timeline && history.fork_of(timeline).is_none_or(|fork| fork < end)
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn b7_a_backup_that_ends_after_the_fork_is_abandoned() {
-        let made = backup(backup::Kind::Full, jiff::Timestamp::UNIX_EPOCH);
+        let made = backup(backup::BackupKind::Full, jiff::Timestamp::UNIX_EPOCH);
         let forked_at = |lsn| History::first().child(ha::Timeline(2), Lsn(lsn));
         let abandoned = |history| is_abandoned(&made, &history, SegmentSize::new(4 << 20).unwrap());
         assert_eq!([History::first(), forked_at(2), forked_at(1)].map(abandoned), [false, false, true]);
@@ -138,7 +138,7 @@ mod tests {
         for (start, closes) in
             [(name(1, 8), false), (name(1, 9), false), (name(1, 10), true), (name(2, 4), true)]
         {
-            let mut made = backup(backup::Kind::Incremental, jiff::Timestamp::UNIX_EPOCH);
+            let mut made = backup(backup::BackupKind::Incremental, jiff::Timestamp::UNIX_EPOCH);
             made.archive.start = Some(start);
             assert_eq!(is_closed(&gaps["main"], &Info { backup: vec![made], ..Info::default() }), closes);
         }

@@ -6,7 +6,7 @@
 use api::backups::BackupRequest;
 use api::cron::Cron;
 use api::{BackupType, Schedule};
-use backup::{Info, Kind};
+use backup::{BackupKind, Info};
 use jiff::Timestamp;
 
 /// Key of the annotation that holds the UID of the PostgresBackup that requested a backup.
@@ -14,7 +14,7 @@ pub(super) const REQUEST_ANNOTATION: &str = "request";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DueBackup {
-    pub(super) kind: Kind,
+    pub(super) kind: BackupKind,
     /// UID of the PostgresBackup that requested it.
     pub(super) request: Option<String>,
 }
@@ -29,15 +29,15 @@ pub(super) fn find_due(
     requests: &[BackupRequest],
     now: Timestamp,
 ) -> Option<DueBackup> {
-    let first = info.last_backup().is_none().then_some(Kind::Full);
+    let first = info.last_backup().is_none().then_some(BackupKind::Full);
     let missed = schedules.iter().filter_map(|schedule| {
         let (kind, last) = (kind_of(schedule.kind), cron(schedule)?.last(now)?);
         let is_made =
-            |backup: &backup::Backup| backup.kind <= kind && backup.timestamp.start >= last.as_second();
+            |backup: &backup::BackupInfo| backup.kind <= kind && backup.timestamp.start >= last.as_second();
         (!info.backup.iter().any(is_made)).then_some(kind)
     });
     let asked = requests.iter().map(|request| kind_of(request.kind));
-    let kind = missed.chain(asked).chain(first).chain(has_gap.then_some(Kind::Incremental)).min()?;
+    let kind = missed.chain(asked).chain(first).chain(has_gap.then_some(BackupKind::Incremental)).min()?;
     let request = requests.iter().find(|request| kind <= kind_of(request.kind));
     Some(DueBackup { kind, request: request.map(|request| request.uid.clone()) })
 }
@@ -49,7 +49,7 @@ pub(super) fn open_requests(info: &Info, mut requests: Vec<BackupRequest>) -> Ve
 }
 
 /// UID of the PostgresBackup that a backup was made for.
-pub(super) fn request_of(backup: &backup::Backup) -> Option<&String> {
+pub(super) fn request_of(backup: &backup::BackupInfo) -> Option<&String> {
     backup.annotation.as_ref()?.get(REQUEST_ANNOTATION)
 }
 
@@ -62,11 +62,11 @@ fn cron(schedule: &Schedule) -> Option<Cron> {
     schedule.cron.parse().ok()
 }
 
-fn kind_of(kind: BackupType) -> Kind {
+fn kind_of(kind: BackupType) -> BackupKind {
     match kind {
-        BackupType::Full => Kind::Full,
-        BackupType::Differential => Kind::Differential,
-        BackupType::Incremental => Kind::Incremental,
+        BackupType::Full => BackupKind::Full,
+        BackupType::Differential => BackupKind::Differential,
+        BackupType::Incremental => BackupKind::Incremental,
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         all.iter().map(schedule).collect()
     }
 
-    fn made(all: &[(Kind, &str)]) -> Info {
+    fn made(all: &[(BackupKind, &str)]) -> Info {
         let backup = all.iter().map(|(kind, time)| backup(*kind, at(time)));
         Info { backup: backup.collect(), ..Info::default() }
     }
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn a_backup_is_due_when_there_is_none_and_after_a_gap() {
         let due = |info: &Info, gap| find_due(info, gap, &[], &[], at("24T12:00")).map(|due| due.kind);
-        assert_eq!(due(&Info::default(), true), Some(Kind::Full));
-        let info = made(&[(Kind::Full, "01T00:00")]);
-        assert_eq!((due(&info, true), due(&info, false)), (Some(Kind::Incremental), None));
+        assert_eq!(due(&Info::default(), true), Some(BackupKind::Full));
+        let info = made(&[(BackupKind::Full, "01T00:00")]);
+        assert_eq!((due(&info, true), due(&info, false)), (Some(BackupKind::Incremental), None));
     }
 
     #[test]
@@ -107,15 +107,19 @@ mod tests {
         let request =
             |uid: &str, kind| BackupRequest { uid: uid.to_owned(), repository: "main".to_owned(), kind };
         let requests = vec![request("a", BackupType::Incremental), request("b", BackupType::Full)];
-        let mut info = made(&[(Kind::Full, "01T00:00")]);
+        let mut info = made(&[(BackupKind::Full, "01T00:00")]);
         let next = |info: &Info| {
             let open = open_requests(info, requests.clone());
             find_due(info, false, &[], &open, at("24T12:00")).map(|due| (due.kind, due.request.unwrap()))
         };
         let first = next(&info);
-        assert_eq!(first, Some((Kind::Full, "a".to_owned())), "a full backup covers an incremental request");
-        for (uid, then) in [("a", Some((Kind::Full, "b".to_owned()))), ("b", None)] {
-            let mut made = backup(Kind::Full, at("24T11:00"));
+        assert_eq!(
+            first,
+            Some((BackupKind::Full, "a".to_owned())),
+            "a full backup covers an incremental request"
+        );
+        for (uid, then) in [("a", Some((BackupKind::Full, "b".to_owned()))), ("b", None)] {
+            let mut made = backup(BackupKind::Full, at("24T11:00"));
             made.annotation = Some([(REQUEST_ANNOTATION.to_owned(), uid.to_owned())].into());
             info.backup.push(made);
             assert_eq!(next(&info), then);
@@ -126,19 +130,27 @@ mod tests {
     #[test]
     fn existing_backups_are_not_repeated_and_missed_ones_are_made_once() {
         let schedules = schedules(&[("0 1 * * 0", BackupType::Full), ("0 1 * * *", BackupType::Incremental)]);
-        let due = |made_before: &[(Kind, &str)], now| {
+        let due = |made_before: &[(BackupKind, &str)], now| {
             find_due(&made(made_before), false, &schedules, &[], at(now)).map(|due| due.kind)
         };
-        let sunday = (Kind::Full, "20T01:00");
+        let sunday = (BackupKind::Full, "20T01:00");
         assert_eq!(due(&[sunday], "20T23:59"), None, "the full backup also covers its day");
         assert_eq!(due(&[sunday], "21T00:59"), None);
-        assert_eq!(due(&[sunday], "21T01:00"), Some(Kind::Incremental));
-        assert_eq!(due(&[sunday, (Kind::Incremental, "21T01:00")], "21T01:01"), None);
-        assert_eq!(due(&[sunday], "24T12:00"), Some(Kind::Incremental), "three were missed");
-        assert_eq!(due(&[sunday, (Kind::Incremental, "24T12:00")], "24T12:20"), None, "one covers all three");
-        assert_eq!(due(&[(Kind::Full, "13T01:00")], "24T12:00"), Some(Kind::Full), "the larger of two kinds");
-        let later = [(Kind::Full, "13T01:00"), (Kind::Incremental, "24T02:00")];
-        assert_eq!(due(&later, "24T12:00"), Some(Kind::Full), "a smaller backup does not cover it");
+        assert_eq!(due(&[sunday], "21T01:00"), Some(BackupKind::Incremental));
+        assert_eq!(due(&[sunday, (BackupKind::Incremental, "21T01:00")], "21T01:01"), None);
+        assert_eq!(due(&[sunday], "24T12:00"), Some(BackupKind::Incremental), "three were missed");
+        assert_eq!(
+            due(&[sunday, (BackupKind::Incremental, "24T12:00")], "24T12:20"),
+            None,
+            "one covers all three"
+        );
+        assert_eq!(
+            due(&[(BackupKind::Full, "13T01:00")], "24T12:00"),
+            Some(BackupKind::Full),
+            "the larger of two kinds"
+        );
+        let later = [(BackupKind::Full, "13T01:00"), (BackupKind::Incremental, "24T02:00")];
+        assert_eq!(due(&later, "24T12:00"), Some(BackupKind::Full), "a smaller backup does not cover it");
     }
 
     #[test]

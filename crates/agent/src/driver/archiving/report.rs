@@ -2,7 +2,7 @@
 
 use api::backups::{RunningBackup, StoredBackup};
 use api::{BackupType, Duration, LastBackup, RepositoryStatus};
-use backup::{Backup, Info, Kind};
+use backup::{BackupInfo, BackupKind, Info};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -32,7 +32,7 @@ pub(super) fn running(due: &DueBackup, percent: Option<u8>) -> RunningBackup {
     RunningBackup { kind: type_of(due.kind), percent: percent.map(i32::from), request: due.request.clone() }
 }
 
-fn stored(backup: &Backup) -> Option<StoredBackup> {
+fn stored(backup: &BackupInfo) -> Option<StoredBackup> {
     let took = backup.timestamp.stop.saturating_sub(backup.timestamp.start);
     Some(StoredBackup {
         name: backup.label.clone(),
@@ -51,15 +51,15 @@ fn stored(backup: &Backup) -> Option<StoredBackup> {
 }
 
 /// A backup is consistent only after its end, which is rounded down to the second.
-fn restorable_from(backup: &Backup) -> Option<Time> {
+fn restorable_from(backup: &BackupInfo) -> Option<Time> {
     time(backup.timestamp.stop.saturating_add(1))
 }
 
-fn type_of(kind: Kind) -> BackupType {
+fn type_of(kind: BackupKind) -> BackupType {
     match kind {
-        Kind::Full => BackupType::Full,
-        Kind::Differential => BackupType::Differential,
-        Kind::Incremental => BackupType::Incremental,
+        BackupKind::Full => BackupType::Full,
+        BackupKind::Differential => BackupType::Differential,
+        BackupKind::Incremental => BackupType::Incremental,
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     fn the_status_has_the_last_backups_and_the_earliest_time_that_can_be_restored() {
         let begin: Timestamp = "2026-12-24T00:00:00Z".parse().unwrap();
         let at = |hour: i64| Timestamp::from_second(begin.as_second() + hour * 3600).unwrap();
-        let mut backups: Vec<_> = (0..250).map(|hour| backup(Kind::Incremental, at(hour))).collect();
+        let mut backups: Vec<_> = (0..250).map(|hour| backup(BackupKind::Incremental, at(hour))).collect();
         backups[0].error = Some(true);
         let mut status = RepositoryStatus::default();
         update_status(&Info { backup: backups, ..Info::default() }, &mut status);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use api::Repository;
 use api::backup_keys as keys;
 use api::names::{self, paths, ports};
-use backup::{Azure, AzureKey, Gcs, Identity, PgBackRest, Remote, S3, Secret, Server, Store};
+use backup::{Azure, AzureKey, Gcs, PgBackRest, Remote, RemoteIdentity, S3, Secret, Server, Store};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret as KubernetesSecret;
 
@@ -43,7 +43,7 @@ pub(in crate::driver) async fn open(
 
 async fn configure(
     context: &Context,
-    repository: backup::Repository,
+    repository: backup::RepositoryConfig,
     subdirectory: &str,
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
@@ -67,7 +67,7 @@ async fn read(
     context: &Context,
     repository: &Repository,
     cluster: Option<&str>,
-) -> anyhow::Result<backup::Repository> {
+) -> anyhow::Result<backup::RepositoryConfig> {
     let store =
         repository.store().context("this agent does not know this kind of store: update its image")?;
     let access = store.access();
@@ -81,7 +81,7 @@ async fn read(
     let passphrase = Secret::new(SecretData::read(context, encryption).await?.text(keys::PASSPHRASE)?);
     let path =
         path(access.map_or(Some(paths::REPOSITORY_CLUSTERS), |access| access.prefix.as_deref()), cluster);
-    Ok(backup::Repository {
+    Ok(backup::RepositoryConfig {
         store: with_credentials(store, &credentials, &context.config.namespace)?,
         path,
         passphrase,
@@ -100,7 +100,7 @@ fn with_credentials(
         api::Store::Volume(_) => Store::Host(Remote {
             host: names::service_host(credentials.name, namespace),
             port: ports::BACKUP,
-            identity: Identity {
+            identity: RemoteIdentity {
                 certificate: credentials.text("tls.crt")?.to_owned(),
                 key: secret("tls.key")?,
                 authority: credentials.text(keys::AUTHORITY)?.to_owned(),

@@ -100,11 +100,11 @@ impl ClusterConfigWatch {
     }
 
     /// The certificate and key with which this member authenticates to its peers.
-    pub(crate) async fn peer_identity(&self) -> anyhow::Result<backup::Identity> {
+    pub(crate) async fn peer_identity(&self) -> anyhow::Result<backup::RemoteIdentity> {
         let stored = tokio::fs::read(self.places.identity_path(CertificateKind::Peer)).await;
         let TlsIdentity { certificate, key, authority, .. } =
             serde_json::from_slice(&stored.context("reading the peer certificate")?)?;
-        Ok(backup::Identity { certificate, key: backup::Secret::new(key), authority })
+        Ok(backup::RemoteIdentity { certificate, key: backup::Secret::new(key), authority })
     }
 
     pub(super) async fn load_certificate_copies(&self, channel: &Channel) {

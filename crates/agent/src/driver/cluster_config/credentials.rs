@@ -7,7 +7,7 @@ use kubernetes::Calls;
 use kubernetes::watch::Lookup;
 
 use super::{ClusterConfig, ClusterConfigWatch, secret_text, set_if_changed};
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::driver::object_changes::ObjectChanges;
 
 /// A role's name and password. `Debug` omits the password.
@@ -44,7 +44,7 @@ impl ClusterConfigWatch {
     pub(crate) async fn read_secrets(
         &self,
         calls: &Calls,
-        config: &Config,
+        config: &AgentConfig,
     ) -> anyhow::Result<PasswordSecrets> {
         let (superuser, app) = (names::superuser_secret(&config.cluster), names::app_secret(&config.cluster));
         let read = async |name: &str| {

@@ -6,15 +6,15 @@ use api::MemberSettings;
 use api::names::{labels, ports};
 use ha::{Condition, Epoch, Gate, Instant, MemberName, Postgres, Primary, Record, RecordView, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kubernetes::endpoint_slices::{IpFamily, Route, Target};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceRoute};
 use kubernetes::pods::PodFacts;
 
 use crate::driver::peer_presence::is_present;
 
 #[derive(Debug, Clone)]
 pub(super) struct DesiredRoutes {
-    pub(super) write: Route,
-    pub(super) read: Route,
+    pub(super) write: SliceRoute,
+    pub(super) read: SliceRoute,
     pub(super) families: Vec<IpFamily>,
 }
 
@@ -27,7 +27,7 @@ pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
         controller: Some(true),
         block_owner_deletion: None,
     };
-    let route = |service: &str| Route {
+    let route = |service: &str| SliceRoute {
         namespace: namespace.to_owned(),
         service: service.to_owned(),
         port_name: ports::POSTGRES_NAME.to_owned(),
@@ -87,9 +87,9 @@ pub(super) fn readers(
     view: &View,
     wanted: &MemberSettings,
     pods: &BTreeMap<String, PodFacts>,
-    own: &Target,
+    own: &EndpointTarget,
     now: Instant,
-) -> Vec<Target> {
+) -> Vec<EndpointTarget> {
     let mut readers = Vec::new();
     for (name, _) in wanted.members.iter().filter(|(_, plan)| plan.serves_reads) {
         if *name == own.pod {
@@ -112,7 +112,7 @@ pub(super) fn readers(
             && !pod.terminating
             && !peer.announcement.terminating;
         if serves {
-            readers.push(Target {
+            readers.push(EndpointTarget {
                 pod: name.clone(),
                 uid: pod.uid.clone(),
                 addresses: pod.addresses.clone(),
@@ -190,7 +190,7 @@ mod tests {
             seen.primary.walsenders.insert(Incarnation(n), sender(10_000));
         }
         change(&mut seen);
-        let own = Target {
+        let own = EndpointTarget {
             pod: "pg-0".into(),
             uid: "uid-0".into(),
             addresses: vec!["10.0.0.1".parse().unwrap()],

@@ -14,7 +14,7 @@ use kubernetes::Calls;
 use super::own_pod::PodIdentity;
 use super::status;
 use crate::driver::peer_presence::is_present;
-use crate::peers::Notes;
+use crate::peers::MemberNotes;
 
 /// The delay before the first write. An election or a restart is normally over by then.
 const WRITE_DELAY: Duration = Duration::from_secs(15);
@@ -41,7 +41,7 @@ impl LeaderlessStatus {
     pub(super) fn due(
         &mut self,
         (view, announced): (&View, &Announcement),
-        notes: &BTreeMap<MemberName, Notes>,
+        notes: &BTreeMap<MemberName, MemberNotes>,
         now: Instant,
     ) -> Option<ProblemsByMember> {
         let present = || view.peers.values().filter(|peer| is_present(peer, now));
@@ -129,8 +129,8 @@ mod tests {
     use super::*;
     use crate::driver::fixtures::{self, seconds};
 
-    fn notes(problem: &str) -> BTreeMap<MemberName, Notes> {
-        let notes = Notes { problem: Some(problem.to_owned()), ..Notes::default() };
+    fn notes(problem: &str) -> BTreeMap<MemberName, MemberNotes> {
+        let notes = MemberNotes { problem: Some(problem.to_owned()), ..MemberNotes::default() };
         (0..3).map(|n| (fixtures::id(n).name, notes.clone())).collect()
     }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use api::settings::ServiceSettings;
 use ha::Boot;
-use kubernetes::endpoint_slices::{IpFamily, SliceState, Target};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceState};
 
 #[derive(Debug, Clone)]
 pub(super) struct PodIdentity {
@@ -29,8 +29,8 @@ impl PodIdentity {
     }
 
     /// This pod as an endpoint of a slice.
-    pub(super) fn target(&self) -> Target {
-        Target {
+    pub(super) fn target(&self) -> EndpointTarget {
+        EndpointTarget {
             pod: self.pod.clone(),
             uid: self.pod_uid.clone(),
             addresses: self.addresses.clone(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha::{Epoch, Instant};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kubernetes::endpoint_slices::{IpFamily, SliceState, Target};
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceState};
 use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
@@ -19,36 +19,41 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct ReadersSlice {
     pub(super) watches: SliceWatches,
-    wanted: (Vec<Target>, Instant),
+    wanted: (Vec<EndpointTarget>, Instant),
     written: Option<WrittenReaders>,
 }
 
 struct WrittenReaders {
     epoch: Epoch,
-    readers: Vec<Target>,
+    readers: Vec<EndpointTarget>,
     at: Instant,
 }
 
 impl ReadersSlice {
     /// Returns the readers to write now, if any.
-    pub(super) fn due(&mut self, epoch: Epoch, readers: Vec<Target>, now: Instant) -> Option<Vec<Target>> {
+    pub(super) fn due(
+        &mut self,
+        epoch: Epoch,
+        readers: Vec<EndpointTarget>,
+        now: Instant,
+    ) -> Option<Vec<EndpointTarget>> {
         let known =
             self.watches.slices().filter_map(|(family, slice)| slice_has(&slice, epoch, &readers, family));
         let matches = known.reduce(|one, other| one && other);
         self.decide(epoch, readers, matches, now)
     }
 
-    pub(super) fn set_written(&mut self, epoch: Epoch, readers: Vec<Target>, at: Instant) {
+    pub(super) fn set_written(&mut self, epoch: Epoch, readers: Vec<EndpointTarget>, at: Instant) {
         self.written = Some(WrittenReaders { epoch, readers, at });
     }
 
     fn decide(
         &mut self,
         epoch: Epoch,
-        readers: Vec<Target>,
+        readers: Vec<EndpointTarget>,
         matches: Option<bool>,
         now: Instant,
-    ) -> Option<Vec<Target>> {
+    ) -> Option<Vec<EndpointTarget>> {
         if self.wanted.0 != readers {
             self.wanted = (readers.clone(), now);
         }
@@ -68,7 +73,7 @@ impl ReadersSlice {
 fn slice_has(
     slice: &Lookup<EndpointSlice>,
     epoch: Epoch,
-    readers: &[Target],
+    readers: &[EndpointTarget],
     family: IpFamily,
 ) -> Option<bool> {
     let slice = match slice {
@@ -99,8 +104,8 @@ mod tests {
     use super::*;
     use crate::driver::fixtures::millis;
 
-    fn reader(uid: &str, address: &str) -> Target {
-        Target {
+    fn reader(uid: &str, address: &str) -> EndpointTarget {
+        EndpointTarget {
             pod: format!("pg-{uid}"),
             uid: uid.to_owned(),
             addresses: vec![address.parse().unwrap()],

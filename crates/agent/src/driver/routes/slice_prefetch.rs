@@ -5,7 +5,7 @@
 //! result only as the resource version to replace ([`Slices::publish_over`], S5).
 
 use ha::Epoch;
-use kubernetes::endpoint_slices::{IpFamily, Route, SliceState, Slices};
+use kubernetes::endpoint_slices::{IpFamily, SliceRoute, SliceState, Slices};
 use tokio::task::JoinHandle;
 
 /// Starts at most one read per epoch.
@@ -16,7 +16,7 @@ pub(super) struct SlicePrefetch {
 }
 
 impl SlicePrefetch {
-    pub(super) fn start(&mut self, epoch: Epoch, slices: &Slices, route: &Route, family: IpFamily) {
+    pub(super) fn start(&mut self, epoch: Epoch, slices: &Slices, route: &SliceRoute, family: IpFamily) {
         if self.epoch == Some(epoch) {
             return;
         }

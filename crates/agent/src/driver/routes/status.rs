@@ -12,7 +12,7 @@ use kubernetes::{Calls, FieldManager};
 
 use super::desired::ServingLeader;
 use super::own_pod::PodIdentity;
-use crate::peers::Notes;
+use crate::peers::MemberNotes;
 
 /// The limit in the resource's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
@@ -26,7 +26,7 @@ const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 pub(super) fn leader_status(
     leading: &ServingLeader<'_>,
     (view, announced): (&View, &Announcement),
-    notes: &BTreeMap<MemberName, Notes>,
+    notes: &BTreeMap<MemberName, MemberNotes>,
     wanted: &MemberSettings,
     pods: &BTreeMap<String, PodFacts>,
     last_failover: Option<LastFailover>,

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use ha::Incarnation;
 use postgres::command::controldata;
 use postgres::command::waldump::WalReader;
-use postgres::conninfo::Upstream;
+use postgres::conninfo::UpstreamServer;
 use postgres::reload::reload;
-use postgres::server::{Observation, Prober, Standby, StartCommand, postmaster_pid, remove_stale_files};
-use postgres::settings::{GateState, Hba, HbaLine, Protocol, Settings, UserParameters};
+use postgres::server::{
+    Observation, ObservedStandby, Prober, StartCommand, postmaster_pid, remove_stale_files,
+};
+use postgres::settings::{GateState, Hba, HbaLine, Protocol, ServerSettings, UserParameters};
 use postgres::{Layout, roles, standby_mode};
 use rustix::process::Signal;
 
@@ -28,7 +30,7 @@ pub(crate) enum ShutdownMode {
 pub(crate) struct PgMember {
     pub(crate) lab: Arc<PgLab>,
     pub(crate) layout: Layout,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ServerSettings,
     pub(crate) incarnation: Incarnation,
     server: Option<tokio::process::Child>,
     log: PathBuf,
@@ -54,7 +56,7 @@ impl PgMember {
         hba.os_user = os_user();
         hba.user_lines = vec![HbaLine::new("host all all 127.0.0.1/32 scram-sha-256").unwrap()];
         let small = [("shared_buffers", "16MB"), ("max_worker_processes", "4"), ("wal_keep_size", "256MB")];
-        let settings = Settings { user: user_parameters(&small, &[]), protocol, hba };
+        let settings = ServerSettings { user: user_parameters(&small, &[]), protocol, hba };
         Self { lab: lab.clone(), layout, settings, incarnation, server: None, log }
     }
 
@@ -93,7 +95,7 @@ impl PgMember {
         self.start().await;
     }
 
-    pub(crate) async fn start_standby(&mut self, upstream: Option<Upstream>) {
+    pub(crate) async fn start_standby(&mut self, upstream: Option<UpstreamServer>) {
         standby_mode::prepare_standby_start(&self.layout).await.unwrap();
         self.settings.protocol.upstream = upstream;
         self.start().await;
@@ -157,7 +159,7 @@ impl PgMember {
     }
 
     /// Observes the server, which must be a standby.
-    pub(crate) async fn observe_standby(&self) -> Standby {
+    pub(crate) async fn observe_standby(&self) -> ObservedStandby {
         match self.observe().await {
             Observation::Standby(seen) => *seen,
             other => panic!("no standby: {other:?}"),

@@ -8,11 +8,11 @@ use ha::{Incarnation, Lsn, Names, Position, Timeline};
 use postgres::command::CopyProgress;
 use postgres::command::basebackup::{CloneError, fetch_clone, install_clone};
 use postgres::command::rewind::{RewindError, Rewound, rewind};
-use postgres::conninfo::Upstream;
+use postgres::conninfo::UpstreamServer;
 use postgres::promote::{PromoteError, Promoted, flush_position, request_promotion, wait_until_promoted};
 use postgres::replication::slots::ensure_slots;
-use postgres::replication::standby_names::put_in_force;
-use postgres::replication::standbys::Walsender;
+use postgres::replication::standby_names::apply_standby_names;
+use postgres::replication::standbys::WalsenderRow;
 use postgres::replication_connection::ReplicationConnection;
 use postgres::server::Observation;
 use postgres::stall::Sample;
@@ -51,7 +51,7 @@ impl PgMember {
 
     pub(crate) async fn clone_data_from(
         &self,
-        upstream: &Upstream,
+        upstream: &UpstreamServer,
         patience: Duration,
         progress: impl FnMut(CopyProgress),
     ) -> Result<(), CloneError> {
@@ -69,8 +69,8 @@ impl PgMember {
         gate::admit_members(&self.layout, &session, &self.settings, TIMEOUT).await.unwrap();
     }
 
-    pub(crate) fn upstream(&self) -> Upstream {
-        Upstream {
+    pub(crate) fn upstream(&self) -> UpstreamServer {
+        UpstreamServer {
             address: "127.0.0.1".parse().unwrap(),
             server_name: "pg.test".to_owned(),
             port: self.layout.port(),
@@ -136,7 +136,7 @@ impl PgMember {
     pub(crate) async fn set_names(&mut self, names: Names) {
         let from = std::mem::replace(&mut self.settings.protocol.names, names);
         let session = self.session().await;
-        put_in_force(&self.layout, &session, &self.settings, &from, TIMEOUT).await.unwrap();
+        apply_standby_names(&self.layout, &session, &self.settings, &from, TIMEOUT).await.unwrap();
     }
 
     /// Kills this primary when `standby` has received part of a record. Returns a position within that part.
@@ -177,8 +177,8 @@ pub(crate) fn any_of(members: &[&PgMember]) -> Names {
 
 /// The members that are known to have flushed this position. A standby without a flush position does not
 /// count (P14).
-pub(crate) fn flushed_by(walsenders: &[Walsender], position: Lsn) -> BTreeSet<Incarnation> {
+pub(crate) fn flushed_by(walsenders: &[WalsenderRow], position: Lsn) -> BTreeSet<Incarnation> {
     let reached =
-        |one: &&Walsender| one.is_streaming() && one.flushed.is_some_and(|flushed| flushed >= position);
-    walsenders.iter().filter(reached).filter_map(Walsender::member).collect()
+        |one: &&WalsenderRow| one.is_streaming() && one.flushed.is_some_and(|flushed| flushed >= position);
+    walsenders.iter().filter(reached).filter_map(WalsenderRow::member).collect()
 }

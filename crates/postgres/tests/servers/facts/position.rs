@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use postgres::settings::Archive;
+use postgres::settings::ArchiveMode;
 use rustix::process::Signal;
 
 use crate::common::{
@@ -75,7 +75,7 @@ each_major!(p23_archiving_switches_the_segment_at_a_shutdown, async |lab| {
     one.stop(ShutdownMode::Fast).await;
     let plain = one.control().await;
     assert!(plain.checkpoint.0 % plain.segment.bytes() > 8192, "in the middle of a segment");
-    one.settings.protocol.archive = Archive::Command("/bin/true".to_owned());
+    one.settings.protocol.archive = ArchiveMode::Command("/bin/true".to_owned());
     one.start_primary().await;
     one.sql(INSERT).await;
     one.stop(ShutdownMode::Fast).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use postgres::conninfo::ConnectionPurpose;
 use postgres::program::PgProgram;
-use postgres::replication::standbys::{Walsender, walsenders};
+use postgres::replication::standbys::{WalsenderRow, walsenders};
 use postgres::server::Observation;
 use rustix::process::Signal;
 
@@ -77,7 +77,7 @@ each_major!(p14_a_walsender_can_stream_without_a_flush_position, async |lab| {
     let start = Instant::now();
     let rows = loop {
         let rows = walsenders(&session).await.unwrap();
-        let unknown = |w: &Walsender| w.member() == Some(two.incarnation) && w.flushed.is_none();
+        let unknown = |w: &WalsenderRow| w.member() == Some(two.incarnation) && w.flushed.is_none();
         if rows.iter().any(|w| w.is_streaming() && unknown(w)) {
             break rows;
         }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use api::{Restore, RestoreTarget};
-use backup::{Backup, Info};
+use backup::{BackupInfo, Info};
 use ha::Lsn;
 use jiff::Timestamp;
 use postgres::wal::SegmentSize;
@@ -106,7 +106,7 @@ fn choose_backup<'a>(
     wanted: &Restore,
     target: &RestoreTarget,
     timeline: u32,
-) -> anyhow::Result<&'a Backup> {
+) -> anyhow::Result<&'a BackupInfo> {
     let first = info.backup.first().context("the repository has no backup of this cluster")?;
     if let Some(name) = &wanted.backup {
         let labels: Vec<&str> = info.backup.iter().map(|backup| backup.label.as_str()).collect();
@@ -121,7 +121,7 @@ fn choose_backup<'a>(
     // enough.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
-        |backup: &&Backup| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
+        |backup: &&BackupInfo| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
     let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
         // A backup is consistent only after its end, which is rounded down to the second.
@@ -132,7 +132,7 @@ fn choose_backup<'a>(
     }
     if let Some(lsn) = &target.lsn {
         let lsn: Lsn = lsn.parse()?;
-        let end = |backup: &Backup| backup.lsn.stop.parse::<Lsn>();
+        let end = |backup: &BackupInfo| backup.lsn.stop.parse::<Lsn>();
         let chosen = latest_first.find(|backup| end(backup).is_ok_and(|end| end <= lsn));
         return chosen.with_context(|| {
             format!("target.lsn: the earliest position that can be restored is {}", first.lsn.stop)
@@ -143,7 +143,7 @@ fn choose_backup<'a>(
 
 #[cfg(test)]
 mod tests {
-    use backup::{Archive, Kind, LsnRange, Range, Sizes, Stored, Timestamps, Version};
+    use backup::{ArchiveInfo, BackupKind, LsnRange, PgBackRestVersion, Range, Sizes, Stored, Timestamps};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
     use super::*;
@@ -151,19 +151,19 @@ mod tests {
     const NOW: i64 = 1_000_000;
 
     fn info() -> Info {
-        let backup = |label: &str, stop, lsn: &str| Backup {
+        let backup = |label: &str, stop, lsn: &str| BackupInfo {
             label: label.to_owned(),
-            kind: Kind::Full,
+            kind: BackupKind::Full,
             archive: Range::default(),
             timestamp: Timestamps { start: stop - 9, stop },
             lsn: LsnRange { start: "0/1".to_owned(), stop: lsn.to_owned() },
             error: None,
             info: Sizes { size: 1, repository: Stored { delta: 1 } },
-            backrest: Version { version: "2.60.0".to_owned() },
+            backrest: PgBackRestVersion { version: "2.60.0".to_owned() },
             annotation: None,
         };
         Info {
-            archive: vec![Archive {
+            archive: vec![ArchiveInfo {
                 min: Some("000000010000000000000001".to_owned()),
                 max: Some("000000040000000000000009".to_owned()),
             }],
