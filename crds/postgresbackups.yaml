@@ -67,13 +67,13 @@ spec:
                 type: string
             type: object
           spec:
-            description: A backup. Whoever creates an object without `existing` asks for a new one.
+            description: A backup. Create an object without `existing` to request a new one.
             properties:
               cluster:
                 description: The cluster, in the namespace of this object.
                 properties:
                   name:
-                    description: Its name.
+                    description: Name of the PostgresCluster.
                     maxLength: 40
                     minLength: 1
                     type: string
@@ -81,7 +81,9 @@ spec:
                 - name
                 type: object
               existing:
-                description: Name of a backup that is in the repository already, which this object shows. The operator makes such objects.
+                description: |-
+                  Name of a backup that is already in the repository and that this object represents. The operator
+                  creates such objects.
                 maxLength: 63
                 minLength: 1
                 type: string
@@ -92,7 +94,9 @@ spec:
                 type: string
               type:
                 default: incremental
-                description: How much is copied. A full backup is made in place of the others while there is none.
+                description: |-
+                  The type of backup. As long as the repository has no full backup, a full one is made regardless of
+                  this field.
                 enum:
                 - full
                 - differential
@@ -105,7 +109,7 @@ spec:
             - message: 'spec: cannot be changed; create another PostgresBackup'
               rule: self == oldSelf
           status:
-            description: What has become of a backup.
+            description: The observed state of a backup.
             properties:
               backup:
                 description: The backup, once it is complete.
@@ -114,7 +118,7 @@ spec:
                     description: Whether pages of the database had wrong checksums.
                     type: boolean
                   duration:
-                    description: How long it took.
+                    description: How long the backup took.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -123,39 +127,39 @@ spec:
                     maxLength: 24
                     type: string
                   lastSegment:
-                    description: The last segment without which it cannot be restored.
+                    description: The last segment of the write-ahead log that a restore needs.
                     maxLength: 24
                     type: string
                   name:
-                    description: Its name in the repository.
+                    description: Name of the backup in the repository.
                     maxLength: 63
                     type: string
                   request:
-                    description: UID of the PostgresBackup that asked for it.
+                    description: UID of the PostgresBackup that requested the backup.
                     maxLength: 64
                     type: string
                   restorableFrom:
-                    description: 'The earliest time that can be restored from it: the second after its end.'
+                    description: 'The earliest time that can be restored from this backup: the second after its end.'
                     format: date-time
                     type: string
                   size:
-                    description: Bytes of the database.
+                    description: Size of the database in bytes.
                     format: int64
                     type: integer
                   standby:
-                    description: The standby whose files were read; absent if they were the leader's.
+                    description: The standby that the files were copied from. Absent if they were copied from the leader.
                     maxLength: 63
                     type: string
                   startedAt:
-                    description: When it began.
+                    description: When the backup started.
                     format: date-time
                     type: string
                   storedSize:
-                    description: Bytes that it added to the repository.
+                    description: Bytes that the backup added to the repository.
                     format: int64
                     type: integer
                   type:
-                    description: How much it copied.
+                    description: The type of backup.
                     enum:
                     - full
                     - differential
@@ -171,11 +175,11 @@ spec:
                 - type
                 type: object
               message:
-                description: Says what it waits for, or why there is no backup and what to do.
+                description: What the backup is waiting for, or why it was not made and what to do.
                 maxLength: 1024
                 type: string
               percent:
-                description: How much is copied.
+                description: Progress of the backup in percent.
                 format: int32
                 maximum: 100.0
                 minimum: 0.0

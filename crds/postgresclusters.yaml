@@ -64,10 +64,14 @@ spec:
             description: 'The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.'
             properties:
               backup:
-                description: Archives the write-ahead log and makes backups. To begin or end that replaces every member once.
+                description: |-
+                  Archives the write-ahead log and makes backups. Adding or removing this field replaces every member's
+                  pod once.
                 properties:
                   cloneFromSize:
-                    description: A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when left out.
+                    description: |-
+                      A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when
+                      left out.
                     maxLength: 24
                     minLength: 1
                     type: string
@@ -81,9 +85,13 @@ spec:
                     - standby
                     type: string
                   repositories:
-                    description: Where archive and backups go. Each repository gets the whole archive and backups of its own.
+                    description: |-
+                      Where the WAL archive and the backups are stored. Each repository gets the whole archive and its own
+                      backups.
                     items:
-                      description: A place for archive and backups. Several clusters may share it, because each has a directory of its own in it.
+                      description: |-
+                        A location for the WAL archive and backups. Several clusters can share it, because each uses its own
+                        directory.
                       properties:
                         azure:
                           description: A container of Azure Blob Storage.
@@ -96,8 +104,8 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that the store's one is from. Without it, public
-                                authorities are trusted.
+                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
+                                When left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -110,13 +118,14 @@ spec:
                             credentialsSecret:
                               description: |-
                                 Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for GCS.
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
+                                GCS.
                               maxLength: 253
                               minLength: 1
                               type: string
                             endpoint:
                               default: blob.core.windows.net
-                              description: Host of the store without the account. Only national clouds and emulators need another one.
+                              description: Host of the store, without the account. Change it only for national clouds and emulators.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -124,10 +133,10 @@ spec:
                               - message: 'backup.repositories.azure.endpoint: write the host without https://, such as blob.core.windows.net'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             pathStyle:
-                              description: Whether the account is named in the path of each request instead of in its host, as emulators need it.
+                              description: Puts the account name into the path of each request instead of the host name. Emulators need this.
                               type: boolean
                             prefix:
-                              description: Directory within the bucket or container. By default its top.
+                              description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
                               pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
@@ -139,8 +148,9 @@ spec:
                           type: object
                         encryptionSecret:
                           description: |-
-                            Secret whose key `passphrase` encrypts everything before it leaves the members. When left out, the operator makes the
-                            Secret `<cluster>-backup-key` once. Keep a copy outside of this Kubernetes: without it, no backup can be read.
+                            Secret whose key `passphrase` encrypts all data before it leaves the members. When left out, the
+                            operator generates the Secret `<cluster>-backup-key` once. Keep a copy outside this Kubernetes
+                            cluster: no backup can be read without it.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -155,21 +165,22 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that the store's one is from. Without it, public
-                                authorities are trusted.
+                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
+                                When left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
                             credentialsSecret:
                               description: |-
                                 Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for GCS.
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
+                                GCS.
                               maxLength: 253
                               minLength: 1
                               type: string
                             endpoint:
                               default: storage.googleapis.com
-                              description: Host of the store. Only private endpoints and emulators need another one.
+                              description: Host of the store. Change it only for private endpoints and emulators.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -177,7 +188,7 @@ spec:
                               - message: 'backup.repositories.gcs.endpoint: write the host without https://, such as storage.googleapis.com'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             prefix:
-                              description: Directory within the bucket or container. By default its top.
+                              description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
                               pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
@@ -187,24 +198,26 @@ spec:
                           - credentialsSecret
                           type: object
                         name:
-                          description: The name by which the rest of the spec refers to it.
+                          description: The name by which the rest of the spec refers to this repository.
                           maxLength: 63
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         readOnly:
-                          description: 'Whether it is only restored from: nothing is archived, backed up or removed there. May be changed at any time.'
+                          description: |-
+                            Uses the repository only for restores: nothing is archived, backed up or removed there. Can be changed
+                            at any time.
                           type: boolean
                         retention:
-                          description: 'How long backups and the archive after them stay. When left out, it is `{full: 4, days: 30}`.'
+                          description: 'How long backups and their WAL are kept. Defaults to `{full: 4, days: 30}`.'
                           properties:
                             days:
-                              description: Any moment of so many days can be restored.
+                              description: Number of past days within which any point in time can be restored.
                               maximum: 36500.0
                               minimum: 1.0
                               type: integer
                             full:
-                              description: So many full backups stay, with all others since the first of them.
+                              description: Number of full backups to keep, together with all backups made since the oldest of them.
                               maximum: 10000.0
                               minimum: 1.0
                               type: integer
@@ -213,7 +226,7 @@ spec:
                           - message: 'backup.repositories.retention: write full, days or both, such as retention: {full: 4, days: 30}'
                             rule: has(self.full) || has(self.days)
                         s3:
-                          description: A bucket of S3, or of a store that speaks its protocol.
+                          description: A bucket in S3 or in an S3-compatible store.
                           properties:
                             bucket:
                               description: Name of the bucket, which must exist.
@@ -223,20 +236,23 @@ spec:
                               type: string
                             caSecret:
                               description: |-
-                                Secret whose key `ca.crt` has the certificate of the authority that the store's one is from. Without it, public
-                                authorities are trusted.
+                                Secret whose key `ca.crt` has the certificate of the authority that signed the store's certificate.
+                                When left out, public authorities are trusted.
                               maxLength: 253
                               minLength: 1
                               type: string
                             credentialsSecret:
                               description: |-
                                 Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for GCS.
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
+                                GCS.
                               maxLength: 253
                               minLength: 1
                               type: string
                             endpoint:
-                              description: Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection is encrypted.
+                              description: |-
+                                Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection
+                                is encrypted.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -244,10 +260,12 @@ spec:
                               - message: 'backup.repositories.s3.endpoint: write the host without https://, such as s3.eu-central-1.amazonaws.com'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             pathStyle:
-                              description: Whether the bucket is named in the path of each request instead of in its host. Most stores other than AWS need this.
+                              description: |-
+                                Puts the bucket name into the path of each request instead of the host name. Most stores other than
+                                AWS need this.
                               type: boolean
                             prefix:
-                              description: Directory within the bucket or container. By default its top.
+                              description: Directory within the bucket or container. Defaults to the root.
                               maxLength: 512
                               minLength: 1
                               pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
@@ -265,10 +283,12 @@ spec:
                           - endpoint
                           type: object
                         volume:
-                          description: A volume in this Kubernetes, for those without an object store. Its backups are lost with its disk.
+                          description: |-
+                            A volume in this Kubernetes cluster, for installations without an object store. If its disk is lost,
+                            so are the backups.
                           properties:
                             cluster:
-                              description: 'In place of `size`: another PostgresCluster in this namespace, whose volume is read. Needs `readOnly`.'
+                              description: Reads the volume of another PostgresCluster in this namespace. Excludes `size` and needs `readOnly`.
                               maxLength: 40
                               minLength: 1
                               pattern: ^[a-z][-a-z0-9]*$
@@ -282,7 +302,7 @@ spec:
                               - message: 'backup.repositories.volume.size: write a size of 256Mi or more, such as 50Gi'
                                 rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
                             storageClass:
-                              description: Storage class with which the volume is created. Choose one on other disks than the members'.
+                              description: Storage class of the volume. Choose a class that does not use the same disks as the members.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -302,10 +322,12 @@ spec:
                     minItems: 1
                     type: array
                   restoreDrill:
-                    description: Restores everything into a temporary cluster again and again, and checks it there.
+                    description: Periodically restores the backups into a temporary cluster and checks the result.
                     properties:
                       cron:
-                        description: Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
+                        description: |-
+                          Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or
+                          `@weekly`.
                         maxLength: 128
                         minLength: 1
                         type: string
@@ -316,8 +338,8 @@ spec:
                         type: string
                       sql:
                         description: |-
-                          SQL that must hold in the restored database, such as `select count(*) > 0 from orders`.
-                          `bootstrap.restore.checks` says how it is run.
+                          Queries that must return true in the restored database, such as `select count(*) > 0 from orders`.
+                          They run like `bootstrap.restore.checks`.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -329,18 +351,21 @@ spec:
                     type: object
                   schedules:
                     description: |-
-                      When backups are made. The first one begins without any schedule. When left out, there is a full backup every Sunday and an
-                      incremental one on every other day, each at a time between 00:00 and 04:00 UTC that is the cluster's own.
+                      When backups are made. The first backup starts without waiting for a schedule. When left out, there is
+                      a full backup on Sundays and an incremental one on all other days, at a time between 00:00 and 04:00
+                      UTC that is derived from the cluster's UID.
                     items:
-                      description: Backups that repeat. One that was missed is made up for once, as soon as the cluster has a leader again.
+                      description: A recurring backup. After missed runs, one backup is made as soon as the cluster has a leader again.
                       properties:
                         cron:
-                          description: Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or `@daily`.
+                          description: |-
+                            Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or
+                            `@daily`.
                           maxLength: 128
                           minLength: 1
                           type: string
                         name:
-                          description: A name, for people.
+                          description: A descriptive name.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -350,7 +375,7 @@ spec:
                           minLength: 1
                           type: string
                         type:
-                          description: How much is copied.
+                          description: The type of backup.
                           enum:
                           - full
                           - differential
@@ -380,7 +405,7 @@ spec:
                     locale: C.UTF-8
                     owner: app
                     walSegmentSize: 4Mi
-                description: How the first primary is made. May be corrected until there is data.
+                description: How the first primary is created. Can be changed until the cluster has data.
                 properties:
                   init:
                     default:
@@ -390,12 +415,12 @@ spec:
                       locale: C.UTF-8
                       owner: app
                       walSegmentSize: 4Mi
-                    description: An empty database.
+                    description: Creates an empty database.
                     properties:
                       builtinLocale:
                         description: |-
-                          Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18, `PG_UNICODE_FAST`. By
-                          default that of `locale`.
+                          Locale of the databases for the provider `builtin`: `C`, `C.UTF-8` or, from version 18,
+                          `PG_UNICODE_FAST`. Defaults to `locale`.
                         maxLength: 64
                         minLength: 1
                         pattern: ^[A-Za-z0-9_.-]+$
@@ -406,7 +431,7 @@ spec:
                         type: boolean
                       database:
                         default: app
-                        description: Name of the application's database. `postgres`, which most tools use by default, is possible too.
+                        description: Name of the application's database. It may be `postgres`, which most tools use by default.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[a-z_][a-z0-9_-]*$
@@ -423,8 +448,8 @@ spec:
                         type: string
                       icuLocale:
                         description: |-
-                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Needed with version 15;
-                          later ones follow `locale` by default.
+                          Locale of the databases for the provider `icu`, such as `en-US` or `de-DE-u-co-phonebk`. Required with
+                          version 15; later versions default to `locale`.
                         maxLength: 128
                         minLength: 1
                         pattern: ^[A-Za-z0-9_@=;-]+$
@@ -455,8 +480,9 @@ spec:
                           rule: self != 'postgres' && self != 'public' && self != 'none' && !self.startsWith('pg_') && !self.startsWith('matriarch')
                       sql:
                         description: |-
-                          SQL files that run once, in this order, as superuser in the application's database, before clients can connect.
-                          If a statement fails, the cluster is not created; correct the file, and the bootstrap starts again.
+                          SQL files that run once, in this order, as superuser in the application's database, before clients can
+                          connect. If a statement fails, the cluster is not created; correct the file, and the bootstrap starts
+                          again.
                         items:
                           description: A file with SQL, in the cluster's namespace.
                           properties:
@@ -464,7 +490,7 @@ spec:
                               description: Reads the file from a ConfigMap.
                               properties:
                                 key:
-                                  description: The key.
+                                  description: Key within the object.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -481,7 +507,7 @@ spec:
                               description: Reads the file from a Secret, for example because it contains passwords.
                               properties:
                                 key:
-                                  description: The key.
+                                  description: Key within the object.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -503,8 +529,9 @@ spec:
                       walSegmentSize:
                         default: 4Mi
                         description: |-
-                          Size of the WAL files: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new primary has
-                          copied the last file and its standbys have fetched it. Large files slow that down; small ones are more numerous.
+                          Size of WAL segments: a power of two from 1Mi to 32Mi. After a failover, clients wait until the new
+                          primary has copied the last segment and its standbys have fetched it. Larger segments prolong that
+                          wait; smaller ones mean more files.
                         maxLength: 24
                         minLength: 1
                         type: string
@@ -519,19 +546,20 @@ spec:
                       rule: '!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == ''builtin'')'
                   restore:
                     description: |-
-                      Restores the data of another cluster from its backups. Takes precedence over `init`, which then only names the
-                      role and the database of the Secret `<cluster>-app`.
+                      Restores the data of another cluster from its backups. Takes precedence over `init`, which then only
+                      names the role and the database of the Secret `<cluster>-app`.
                     properties:
                       backup:
-                        description: The backup to begin with, such as `20261224-150150F`. By default the last one before the target.
+                        description: The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[0-9]{8}-[0-9]{6}F(_[0-9]{8}-[0-9]{6}[DI])?$
                         type: string
                       checks:
                         description: |-
-                          SQL that must hold before anybody can connect, such as `select count(*) > 0 from orders`. Each statement runs in the
-                          application's database as its owner, in a read-only transaction, and must return one row whose first column is true.
+                          Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
+                          runs in the application's database as its owner, in a read-only transaction, and must return one row
+                          whose first column is true.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -539,37 +567,39 @@ spec:
                         maxItems: 32
                         type: array
                       cluster:
-                        description: A PostgresCluster in this namespace whose backups are restored. Its spec says where they are.
+                        description: |-
+                          A PostgresCluster in this namespace whose backups are restored. The repositories are taken from its
+                          spec.
                         maxLength: 40
                         minLength: 1
                         pattern: ^[a-z][-a-z0-9]*$
                         type: string
                       clusterUid:
                         description: |-
-                          The cluster to restore: `status.backup.clusterUid` there, and the name of its directory in the repository. May be left
-                          out if the repository has only one.
+                          The `status.backup.clusterUid` of the cluster to restore, which is also the name of its directory in
+                          the repository. Optional if the repository holds only one cluster.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[A-Za-z0-9-]+$
                         type: string
                       repository:
                         description: |-
-                          Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With `cluster`, it
-                          is one of that cluster's repositories, by default the first.
+                          Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With
+                          `cluster`, it is one of that cluster's repositories, by default the first.
                         maxLength: 63
                         minLength: 1
                         type: string
                       skipVerification:
-                        description: 'Let clients in without checking checksums, tables and indexes: to save time, or to rescue a damaged database.'
+                        description: Skips the verification of checksums, tables and indexes, to save time or to rescue a damaged database.
                         type: boolean
                       target:
-                        description: Where the restored database ends. By default at the end of what was archived.
+                        description: Where recovery stops. Defaults to the end of the WAL archive.
                         properties:
                           exclusive:
-                            description: End just before the target, without the transaction at `time`, `lsn` or `xid` itself.
+                            description: Stops just before the target, without the transaction at `time`, `lsn` or `xid` itself.
                             type: boolean
                           immediate:
-                            description: End as soon as the backup is consistent.
+                            description: Stops as soon as the backup is consistent.
                             type: boolean
                           lsn:
                             description: The last position of the write-ahead log that is kept, such as `0/5000060`.
@@ -587,12 +617,14 @@ spec:
                             type: string
                           timeline:
                             description: |-
-                              The timeline to follow. By default the one on which the cluster has gone on. An earlier one leads to what a failover or a
-                              restore has left behind.
+                              The timeline to follow. Defaults to the timeline on which the cluster continued. Choose an earlier one
+                              to recover transactions that a failover or a restore abandoned.
                             minimum: 1.0
                             type: integer
                           xid:
-                            description: The last transaction that is kept, as `pg_current_xact_id()` numbers it. Those that committed before it are kept, too.
+                            description: |-
+                              The last transaction that is kept, as returned by `pg_current_xact_id()`. Transactions that committed
+                              before it are kept, too.
                             maxLength: 20
                             pattern: ^[0-9]+$
                             type: string
@@ -603,7 +635,9 @@ spec:
                     type: object
                 type: object
               databaseNamespaces:
-                description: Other namespaces whose PostgresRoles and PostgresDatabases are made in this cluster. Those of its own always are.
+                description: |-
+                  Other namespaces whose PostgresRoles and PostgresDatabases may refer to this cluster. The cluster's
+                  own namespace is always allowed.
                 items:
                   maxLength: 63
                   minLength: 1
@@ -623,7 +657,7 @@ spec:
                   maxLag: 16Mi
                   mode: quorum
                   whenShort: continue
-                description: What an acknowledged write means.
+                description: How many copies of a write must exist before it is acknowledged.
                 properties:
                   acks:
                     default: 1
@@ -644,15 +678,15 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that was known
-                      to be written, plus any writes that an isolated primary acknowledged after that.
+                      `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that
+                      was known to be written, plus any writes that an isolated primary acknowledged after that.
                     enum:
                     - quorum
                     - async
                     type: string
                   whenShort:
                     default: continue
-                    description: What happens to writes while too few standbys are there.
+                    description: What happens to writes while fewer than `acks` standbys are available.
                     enum:
                     - continue
                     - block
@@ -663,11 +697,11 @@ spec:
                   detection: 2s
                   fence: 3s
                   shrinkAfter: 5s
-                description: When and to whom the cluster fails over.
+                description: When the cluster fails over, and which standby it prefers.
                 properties:
                   detection:
                     default: 2s
-                    description: How long the leader must be silent before the others elect another one.
+                    description: How long the leader must be silent before the standbys elect a new one.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -676,7 +710,7 @@ spec:
                       rule: self.matches('^([0-9]{1,7}(ms|s|m|h)){1,4}$') && duration(self) >= duration('500ms') && duration(self) <= duration('60s')
                   fence:
                     default: 3s
-                    description: How long a leader may go on without hearing from any other member.
+                    description: How long a leader may keep serving without hearing from any other member.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -689,14 +723,15 @@ spec:
                       maximum: 1000.0
                       minimum: -1000.0
                       type: integer
-                    description: Preference among equally good standbys, by pod name; the higher wins, 0 when not named.
+                    description: Preference among equally good standbys, by pod name. The highest number wins; unlisted pods have 0.
                     maxProperties: 64
                     type: object
                   replaceAfter:
                     description: |-
-                      How long a member's pod may find no node before its volume is given up and it is cloned on another node; never
-                      when left out. A member whose Node is gone or tainted `node.kubernetes.io/out-of-service` does not wait for
-                      this. Nothing is given up while the member's copy may be needed.
+                      How long a member's pod may be unschedulable before its volume is given up and the member is cloned on
+                      another node. When left out, that never happens. A member whose Node is gone or tainted
+                      `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up while
+                      its data may be needed.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -718,8 +753,8 @@ spec:
                   rule: '!(self.shrinkAfter.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'') && self.detection.matches(''^([0-9]{1,7}(ms|s|m|h)){1,4}$'')) || duration(self.shrinkAfter) > duration(self.detection)'
               image:
                 description: |-
-                  Image of PostgreSQL; stock images work. When left out, it is the operator's image for the version, which
-                  follows PostgreSQL's minor versions as `update` allows.
+                  Image of PostgreSQL; stock images work. When left out, the operator's default image for the version is
+                  used and updated to new minor versions as `update` allows.
                 maxLength: 512
                 minLength: 1
                 type: string
@@ -744,21 +779,23 @@ spec:
               networkPolicy:
                 default:
                   enabled: true
-                description: Who may connect to members.
+                description: The NetworkPolicy that restricts connections to members.
                 properties:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create the policy: only members and the operator reach port 8009, no pod reaches port 8007, and all
-                      other ports stay open. It is not created while another NetworkPolicy selects members.
+                      Whether to create the policy: only members and the operator reach port 8009, no pod reaches port 8007,
+                      and all other ports stay open. It is not created while another NetworkPolicy selects members.
                     type: boolean
                 type: object
               paused:
                 default: false
-                description: The operator leaves the cluster alone; elections go on.
+                description: Stops the operator from changing the cluster. Elections continue.
                 type: boolean
               podTemplate:
-                description: 'A pod template that is merged over the generated one: adds and replaces, removes nothing.'
+                description: |-
+                  A pod template that is merged over the generated one. It can add and replace values, but not remove
+                  any.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               postgres:
@@ -767,10 +804,10 @@ spec:
                 properties:
                   hba:
                     description: |-
-                      Lines of `pg_hba.conf`. They come after those that the operator needs and before the default, which lets
-                      everybody in with a password over TLS; the first line that matches decides. There is no `local` line, as the
-                      Unix socket is the agent's, and none that reads another file (`@file`). An option can take its value from a
-                      Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
+                      Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
+                      password logins over TLS from anywhere. The first matching line applies. `local` lines are refused,
+                      because the Unix socket is reserved for the agent, and so are references to other files (`@file`). An
+                      option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
                     items:
                       maxLength: 512
                       minLength: 1
@@ -800,7 +837,9 @@ spec:
                       minProperties: 1
                       pattern: ^[^\x00-\x1f]*$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: Parameters of `postgresql.conf`. Those that replication and failover rest on belong to the operator.
+                    description: |-
+                      Parameters of `postgresql.conf`. Those that replication and failover depend on are reserved for the
+                      operator.
                     maxProperties: 256
                     type: object
                   sharedPreloadLibraries:
@@ -814,9 +853,9 @@ spec:
                     type: array
                   superuserLogin:
                     description: |-
-                      From where the superuser `postgres` logs in: `local`, from a member's own pod, or `network`, from anywhere else too.
-                      When left out, new clusters have `local`; one that was made before this field existed keeps `network`, and the
-                      condition `SuperuserOverNetwork` says so.
+                      Where the superuser `postgres` may log in from: `local`, only a member's own pod, or `network`, anywhere.
+                      When left out, new clusters use `local`. Clusters that were created before this field existed keep
+                      `network` and report that in the condition `SuperuserOverNetwork`.
                     enum:
                     - local
                     - network
@@ -824,8 +863,8 @@ spec:
                 type: object
               resources:
                 description: |-
-                  Resources of PostgreSQL's container. Without any, 100m of CPU are requested and as much memory as the
-                  parameters need, at least 512Mi; nothing is limited.
+                  Resources of the PostgreSQL container. When left out, the container has no limits and requests 100m of
+                  CPU and as much memory as the parameters need, at least 512Mi.
                 properties:
                   limits:
                     additionalProperties:
@@ -836,7 +875,7 @@ spec:
                       minProperties: 1
                       pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: What the kernel enforces. A memory limit kills the whole member when it is passed.
+                    description: Limits that the kernel enforces. Exceeding the memory limit kills the whole member.
                     maxProperties: 16
                     type: object
                   requests:
@@ -848,15 +887,15 @@ spec:
                       minProperties: 1
                       pattern: ^[0-9]{1,15}(\.[0-9]{1,3})?(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: What the scheduler sets aside.
+                    description: Resources that the scheduler reserves for the container.
                     maxProperties: 16
                     type: object
                 type: object
               scheduling:
-                description: Where members may run. Without any constraint they are spread over nodes and zones as far as these exist.
+                description: Where members may run. Without any constraint, they are spread over the available nodes and zones.
                 properties:
                   affinity:
-                    description: Attraction to and repulsion from nodes and pods.
+                    description: Node affinity, pod affinity and pod anti-affinity of the members.
                     properties:
                       nodeAffinity:
                         properties:
@@ -1472,7 +1511,7 @@ spec:
                     minimum: 1.0
                     type: integer
                   runAsUser:
-                    description: User of the processes; any number but 0, it needs no entry in the image.
+                    description: UID of the processes. Any number but 0 works, even without an entry in the image's `/etc/passwd`.
                     format: int64
                     maximum: 4294967294.0
                     minimum: 1.0
@@ -1486,7 +1525,7 @@ spec:
                     type: ClusterIP
                   write:
                     type: ClusterIP
-                description: The Services that lead to the primary and to the standbys.
+                description: The Services that route to the primary and to the standbys.
                 properties:
                   ipFamilyPolicy:
                     description: How many IP families a Service has.
@@ -1500,7 +1539,7 @@ spec:
                       includeMaster: false
                       maxLag: 16Mi
                       type: ClusterIP
-                    description: The Service that leads to the standbys.
+                    description: The Service that routes to the standbys.
                     properties:
                       annotations:
                         additionalProperties:
@@ -1511,11 +1550,11 @@ spec:
                         type: object
                       includeMaster:
                         default: false
-                        description: Whether the primary is listed too.
+                        description: Whether this Service routes to the primary too.
                         type: boolean
                       maxLag:
                         default: 16Mi
-                        description: How far behind the primary a standby may be to be listed.
+                        description: How far a standby may lag behind the primary and still get connections from this Service.
                         maxLength: 24
                         minLength: 1
                         type: string
@@ -1542,7 +1581,7 @@ spec:
                   write:
                     default:
                       type: ClusterIP
-                    description: The Service that leads to the primary.
+                    description: The Service that routes to the primary.
                     properties:
                       annotations:
                         additionalProperties:
@@ -1593,10 +1632,14 @@ spec:
                 - size
                 type: object
               tls:
-                description: The certificate that PostgreSQL shows to clients. By default it is from the cluster's own authority.
+                description: |-
+                  The certificate that PostgreSQL presents to clients. By default the cluster's own certificate
+                  authority issues it.
                 properties:
                   caSecret:
-                    description: Secret whose `ca.crt` has the root certificate, if `secret` lacks it, as with public authorities.
+                    description: |-
+                      Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, as is usual with
+                      public authorities.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -1607,7 +1650,9 @@ spec:
                     - name
                     type: object
                   secret:
-                    description: Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without a restart.
+                    description: |-
+                      Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without
+                      a restart.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -1623,12 +1668,13 @@ spec:
               update:
                 default:
                   strategy: automatic
-                description: When members get a newer image that this spec does not name.
+                description: When members are updated to a newer default image of the operator.
                 properties:
                   maintenanceWindows:
                     description: |-
-                      When such a roll-out may begin, such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`; any time
-                      if empty. Days default to every day, the time zone to UTC. Changes of the spec do not wait for a window.
+                      When such a roll-out may begin, such as `Sun 02:00-04:00 UTC` or `Mon-Fri 22:00-01:30 Europe/Berlin`;
+                      any time if empty. Days default to every day, the time zone to UTC. Changes of the spec do not wait
+                      for a window.
                     items:
                       maxLength: 128
                       minLength: 1
@@ -1641,15 +1687,17 @@ spec:
                   strategy:
                     default: automatic
                     description: |-
-                      `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when the
-                      annotation `matriarch.dev/restarted-at` changes.
+                      `automatic`: a new default image of the operator is rolled out, standbys first. `manual`: only when
+                      the annotation `matriarch.dev/restarted-at` changes.
                     enum:
                     - automatic
                     - manual
                     type: string
                 type: object
               version:
-                description: Major version of PostgreSQL, 15 to 19. When left out, the operator's default is chosen once and kept.
+                description: |-
+                  Major version of PostgreSQL, 15 to 19. When left out, the operator chooses its default once and keeps
+                  it.
                 format: int32
                 maximum: 19.0
                 type: integer
@@ -1671,14 +1719,16 @@ spec:
                 description: The state of the WAL archive and of the backups. Written by the leading agent.
                 properties:
                   clusterUid:
-                    description: This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid` to this.
+                    description: |-
+                      This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid`
+                      to this.
                     maxLength: 63
                     type: string
                   repositories:
                     default: []
                     description: The repositories that the cluster writes to.
                     items:
-                      description: Archive and backups in one repository.
+                      description: The state of the WAL archive and of the backups in one repository.
                       properties:
                         backups:
                           description: The repository's newest 200 backups, oldest first. Missing until the leader has read the repository.
@@ -1689,7 +1739,7 @@ spec:
                                 description: Whether pages of the database had wrong checksums.
                                 type: boolean
                               duration:
-                                description: How long it took.
+                                description: How long the backup took.
                                 maxLength: 32
                                 minLength: 2
                                 type: string
@@ -1698,39 +1748,39 @@ spec:
                                 maxLength: 24
                                 type: string
                               lastSegment:
-                                description: The last segment without which it cannot be restored.
+                                description: The last segment of the write-ahead log that a restore needs.
                                 maxLength: 24
                                 type: string
                               name:
-                                description: Its name in the repository.
+                                description: Name of the backup in the repository.
                                 maxLength: 63
                                 type: string
                               request:
-                                description: UID of the PostgresBackup that asked for it.
+                                description: UID of the PostgresBackup that requested the backup.
                                 maxLength: 64
                                 type: string
                               restorableFrom:
-                                description: 'The earliest time that can be restored from it: the second after its end.'
+                                description: 'The earliest time that can be restored from this backup: the second after its end.'
                                 format: date-time
                                 type: string
                               size:
-                                description: Bytes of the database.
+                                description: Size of the database in bytes.
                                 format: int64
                                 type: integer
                               standby:
-                                description: The standby whose files were read; absent if they were the leader's.
+                                description: The standby that the files were copied from. Absent if they were copied from the leader.
                                 maxLength: 63
                                 type: string
                               startedAt:
-                                description: When it began.
+                                description: When the backup started.
                                 format: date-time
                                 type: string
                               storedSize:
-                                description: Bytes that it added to the repository.
+                                description: Bytes that the backup added to the repository.
                                 format: int64
                                 type: integer
                               type:
-                                description: How much it copied.
+                                description: The type of backup.
                                 enum:
                                 - full
                                 - differential
@@ -1750,10 +1800,10 @@ spec:
                         failed:
                           description: Backups that PostgresBackups requested and that failed.
                           items:
-                            description: A backup that somebody asked for and that was not made.
+                            description: A requested backup that failed.
                             properties:
                               error:
-                                description: Why, and what to do.
+                                description: Why the backup failed, and what to do.
                                 maxLength: 1024
                                 type: string
                               request:
@@ -1767,10 +1817,10 @@ spec:
                           maxItems: 32
                           type: array
                         gap:
-                          description: WAL that the archive lacks since the last backup.
+                          description: WAL that was written after the last backup and is missing from the archive.
                           properties:
                             cause:
-                              description: Why it is missing.
+                              description: Why the segment is missing.
                               enum:
                               - Dropped
                               - Unavailable
@@ -1792,11 +1842,11 @@ spec:
                               maxLength: 63
                               type: string
                             finishedAt:
-                              description: When it ended.
+                              description: When the backup ended.
                               format: date-time
                               type: string
                             name:
-                              description: Its name in the repository.
+                              description: Name of the backup in the repository.
                               maxLength: 63
                               type: string
                             size:
@@ -1814,11 +1864,11 @@ spec:
                           maxLength: 24
                           type: string
                         name:
-                          description: Its name in `spec.backup.repositories`.
+                          description: Name of the repository in `spec.backup.repositories`.
                           maxLength: 63
                           type: string
                         problem:
-                          description: Says why nothing is archived or backed up, and what to do.
+                          description: Why archiving or backups fail, and what to do.
                           maxLength: 1024
                           type: string
                         restorableFrom:
@@ -1827,25 +1877,25 @@ spec:
                           type: string
                         restorableUntil:
                           description: |-
-                            The latest time that can be restored, updated every five minutes. While no client writes, there is nothing to
-                            restore after it.
+                            The latest time that can be restored, updated every five minutes. It does not advance while no client
+                            writes.
                           format: date-time
                           type: string
                         running:
-                          description: The backup that is being made.
+                          description: The backup that is in progress.
                           properties:
                             percent:
-                              description: How much is copied.
+                              description: Progress of the backup in percent.
                               format: int32
                               maximum: 100.0
                               minimum: 0.0
                               type: integer
                             request:
-                              description: UID of the PostgresBackup that asked for it.
+                              description: UID of the PostgresBackup that requested the backup.
                               maxLength: 64
                               type: string
                             type:
-                              description: How much it copies.
+                              description: The type of backup.
                               enum:
                               - full
                               - differential
@@ -1913,7 +1963,7 @@ spec:
                       maxLength: 512
                       type: string
                     otherPassword:
-                      description: The role keeps a password that is not known to be the Secret's.
+                      description: Whether the role keeps a password that may differ from the one in its Secret.
                       type: boolean
                     uid:
                       description: UID of the PostgresRole or PostgresDatabase.
@@ -1929,9 +1979,9 @@ spec:
                 - uid
                 x-kubernetes-list-type: map
               electorates:
-                description: The sets of standbys that commits and elections count, as in the record.
+                description: The sets of standbys that count for commits and elections, copied from the record on the Lease.
                 items:
-                  description: A set of standbys that commits and elections count.
+                  description: A set of standbys that count for commits and elections.
                   properties:
                     acks:
                       description: How many of them must have a commit on disk.
@@ -1964,18 +2014,18 @@ spec:
                 format: int32
                 type: integer
               lastDataLoss:
-                description: The last promotion that a human forced, and what it gave up. Never cleared.
+                description: The last promotion that a user forced, and the data that was lost by it. Never cleared.
                 properties:
                   epoch:
                     description: The epoch that was forced.
                     format: int64
                     type: integer
                   former:
-                    description: The leader before it.
+                    description: The previous leader.
                     maxLength: 63
                     type: string
                   knownBytes:
-                    description: How many bytes other known copies had beyond that. At least so much was lost.
+                    description: How many bytes of WAL other members were known to have beyond `lsn`. At least this much was lost.
                     format: int64
                     type: integer
                   lsn:
@@ -2013,8 +2063,8 @@ spec:
                     type: string
                   lostBytes:
                     description: |-
-                      Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and after a
-                      forced promotion.
+                      Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and
+                      after a forced promotion.
                     format: int64
                     type: integer
                   reason:
@@ -2035,27 +2085,29 @@ spec:
                 maxLength: 63
                 type: string
               members:
-                description: The members as the leader sees them, at its last change of role or of membership. Written by the leading agent.
+                description: |-
+                  The members as the leader sees them, at its last change of role or of membership. Written by the
+                  leading agent.
                 items:
                   description: One member as the leader sees it.
                   properties:
                     certificates:
                       description: |-
-                        Digest of the certificates and trusted authorities that the member uses. While an authority is being replaced,
-                        the operator waits until each member reports the digest of the published ones.
+                        Digest of the certificates and trusted authorities that the member uses. While an authority is being
+                        replaced, the operator waits until each member reports the digest of the published ones.
                       maxLength: 64
                       type: string
                     divergedWal:
-                      description: Diverged WAL that is kept aside on the member's volume until its directory is deleted.
+                      description: Diverged WAL that the member has set aside on its volume. It stays until its directory is deleted.
                       items:
                         description: One directory of diverged WAL.
                         properties:
                           bytes:
-                            description: Bytes that it takes.
+                            description: Size of the directory in bytes.
                             format: int64
                             type: integer
                           path:
-                            description: Where it is in the member's pod.
+                            description: Path of the directory in the member's pod.
                             maxLength: 512
                             type: string
                         required:
@@ -2073,30 +2125,34 @@ spec:
                       maxLength: 253
                       type: string
                     observedGeneration:
-                      description: The generation of the cluster whose parameters the member's PostgreSQL has, or has refused.
+                      description: The generation of the PostgresCluster whose parameters the member has applied or refused.
                       format: int64
                       type: integer
                     parametersRefused:
-                      description: The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in force.
+                      description: The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in effect.
                       maxLength: 1024
                       type: string
                     passwordsDiffer:
-                      description: Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader reports it.
+                      description: |-
+                        Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader
+                        reports it.
                       maxLength: 1024
                       type: string
                     pendingRestart:
-                      description: Whether parameters wait for a restart of PostgreSQL.
+                      description: Whether changed parameters need a restart of PostgreSQL to take effect.
                       type: boolean
                     pool:
                       description: Pool of the member.
                       maxLength: 63
                       type: string
                     problem:
-                      description: Says why the member does not work as it should, and what it waits for or needs.
+                      description: Why the member is unhealthy, and what it is waiting for or needs.
                       maxLength: 1024
                       type: string
                     recovering:
-                      description: Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such a member.
+                      description: |-
+                        Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such
+                        a member.
                       type: boolean
                     role:
                       description: The role of a member.
@@ -2105,7 +2161,7 @@ spec:
                       - replica
                       type: string
                     sealedBelow:
-                      description: The member acknowledges nothing of an epoch below this one.
+                      description: The member has promised to acknowledge no WAL of an epoch below this one.
                       format: int64
                       type: integer
                     streaming:
@@ -2149,15 +2205,15 @@ spec:
                 type: string
               pinned:
                 description: |-
-                  Reports what the operator chose for fields that were left out (K24). Nothing is decided on it, because members
-                  may write the status.
+                  The defaults that the operator chose for fields that were left out. Informational only: the operator
+                  does not rely on it, because members can write the status (K24).
                 properties:
                   agentImage:
-                    description: Image of the agent. It changes only together with another reason to replace the members (K12).
+                    description: Image of the agent. It is updated only when the members' pods are replaced for another reason (K12).
                     maxLength: 512
                     type: string
                   image:
-                    description: The operator's image of PostgreSQL that is in force without `spec.image`.
+                    description: The operator's default image of PostgreSQL, which is used if `spec.image` is left out.
                     maxLength: 512
                     type: string
                   version:
@@ -2173,29 +2229,29 @@ spec:
                 format: int32
                 type: integer
               restoreDrill:
-                description: The state of restore drills. Written by the operator, apart from the rest.
+                description: The state of restore drills. The operator writes it separately from its other fields.
                 properties:
                   last:
                     description: The last drill that has ended.
                     properties:
                       duration:
-                        description: How long it took.
+                        description: How long the drill took.
                         maxLength: 32
                         minLength: 2
                         type: string
                       error:
-                        description: Why it has failed.
+                        description: Why the drill failed.
                         maxLength: 1024
                         type: string
                       passed:
-                        description: Whether everything was restored and every check held.
+                        description: Whether the restore and all checks succeeded.
                         type: boolean
                       restoredUntil:
                         description: Commit time of the last restored transaction.
                         format: date-time
                         type: string
                       startedAt:
-                        description: When it began.
+                        description: When the drill started.
                         format: date-time
                         type: string
                     required:
@@ -2204,7 +2260,7 @@ spec:
                     - startedAt
                     type: object
                   running:
-                    description: The drill that runs.
+                    description: The drill that is in progress.
                     properties:
                       obstacle:
                         description: Why the drill is blocked. If it stays blocked, it fails.
@@ -2222,7 +2278,7 @@ spec:
                         - since
                         type: object
                       startedAt:
-                        description: When it began.
+                        description: When the drill started.
                         format: date-time
                         type: string
                     required:
@@ -2248,7 +2304,7 @@ spec:
                 maxLength: 512
                 type: string
               systemIdentifier:
-                description: PostgreSQL's identifier of the database, decimal.
+                description: PostgreSQL's system identifier, as a decimal number.
                 maxLength: 20
                 type: string
               timeline:

@@ -59,7 +59,9 @@ spec:
                     minLength: 1
                     type: string
                   namespace:
-                    description: Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
+                    description: |-
+                      Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
+                      namespace must list this object's namespace in `spec.databaseNamespaces`.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -74,19 +76,21 @@ spec:
                 - Delete
                 type: string
               extensions:
-                description: Extensions in the database. List each one after those that it depends on. Extensions are never dropped.
+                description: |-
+                  Extensions in the database. List each one after those that it depends on. Extensions are never
+                  dropped.
                 items:
-                  description: An extension.
+                  description: A PostgreSQL extension.
                   properties:
                     name:
-                      description: Its name, such as `pg_trgm`. The image must have it.
+                      description: Name of the extension, such as `pg_trgm`. The image must contain it.
                       maxLength: 63
                       minLength: 1
                       type: string
                     schema:
                       description: |-
-                        The schema for its functions and types, which must exist. By default `public`, or `extensions` for an extension
-                        that only a superuser can make.
+                        The schema for the extension's functions and types, which must exist. Defaults to `public`, or to
+                        `extensions` for an extension that only a superuser can create.
                       maxLength: 63
                       minLength: 1
                       type: string
@@ -96,12 +100,14 @@ spec:
                 maxItems: 64
                 type: array
               grants:
-                description: What other roles may do with the tables of the schema `public`, also with those that the owner makes later.
+                description: |-
+                  Privileges of other roles on the tables in the schema `public`, including tables that the owner
+                  creates later.
                 items:
                   description: The rights of one role on the tables of a database.
                   properties:
                     access:
-                      description: What it may do.
+                      description: What the role may do with the tables.
                       enum:
                       - read
                       - write
@@ -122,7 +128,7 @@ spec:
                 - role
                 x-kubernetes-list-type: map
               name:
-                description: Name of the database in PostgreSQL. By default that of this object.
+                description: Name of the database in PostgreSQL. Defaults to the name of this object.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-z_][a-z0-9_-]*$
@@ -146,7 +152,9 @@ spec:
             description: The operator reports here whether the role or database is in PostgreSQL.
             properties:
               conditions:
-                description: 'Conditions: `Ready`, and `PasswordsDiffer` for a role whose Secret may not log in.'
+                description: |-
+                  Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
+                  Secret.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -183,7 +191,9 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               reported:
-                description: Digest of the state that the conditions describe. They stay until a new leader has checked the database.
+                description: |-
+                  Digest of the request that the conditions refer to. The conditions are kept until a new leader has
+                  checked the database.
                 maxLength: 64
                 type: string
               secret:

@@ -49,7 +49,9 @@ spec:
                 type: string
             type: object
           spec:
-            description: A role of PostgreSQL. One that may log in gets a Secret `<name>-login` with the same keys as `<cluster>-app`.
+            description: |-
+              A role in PostgreSQL. A role that may log in gets a Secret `<name>-login` with the same keys as
+              `<cluster>-app`.
             properties:
               cluster:
                 description: The cluster that the role is in.
@@ -60,7 +62,9 @@ spec:
                     minLength: 1
                     type: string
                   namespace:
-                    description: Its namespace, by default that of this object. Any other needs `spec.databaseNamespaces` of the PostgresCluster.
+                    description: |-
+                      Namespace of the PostgresCluster. Defaults to the namespace of this object. A cluster in another
+                      namespace must list this object's namespace in `spec.databaseNamespaces`.
                     maxLength: 63
                     minLength: 1
                     type: string
@@ -68,7 +72,7 @@ spec:
                 - name
                 type: object
               database:
-                description: The database in the URIs of the role's Secret. By default the one with the name of the role.
+                description: The database in the URIs of the role's Secret. Defaults to the name of the role.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-z_][a-z0-9_-]*$
@@ -82,10 +86,10 @@ spec:
                 type: string
               login:
                 default: true
-                description: Whether the role may log in. Its Secret is made only then.
+                description: Whether the role may log in. Only such a role gets a Secret.
                 type: boolean
               memberOf:
-                description: Roles whose rights this one has, too, such as `pg_read_all_data`.
+                description: Roles whose privileges this role inherits, such as `pg_read_all_data`.
                 items:
                   maxLength: 63
                   minLength: 1
@@ -94,13 +98,13 @@ spec:
                 maxItems: 32
                 type: array
               name:
-                description: Name of the role in PostgreSQL. By default that of this object.
+                description: Name of the role in PostgreSQL. Defaults to the name of this object.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-z_][a-z0-9_-]*$
                 type: string
               passwordSecret:
-                description: Where the password is. By default one is generated.
+                description: The Secret with the role's password. When left out, a password is generated.
                 properties:
                   key:
                     default: password
@@ -128,7 +132,9 @@ spec:
             description: The operator reports here whether the role or database is in PostgreSQL.
             properties:
               conditions:
-                description: 'Conditions: `Ready`, and `PasswordsDiffer` for a role whose Secret may not log in.'
+                description: |-
+                  Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
+                  Secret.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -165,7 +171,9 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               reported:
-                description: Digest of the state that the conditions describe. They stay until a new leader has checked the database.
+                description: |-
+                  Digest of the request that the conditions refer to. The conditions are kept until a new leader has
+                  checked the database.
                 maxLength: 64
                 type: string
               secret:
