@@ -1,9 +1,9 @@
 //! The agent's main loop: gathers this member's state, asks the protocol what to do, and starts that work.
 //!
 //! Every iteration decides from the current state alone, so there is no to-do list. An iteration must never
-//! block. Acts (operations on PostgreSQL and its data directory), compare-and-swaps of the record, and calls
-//! to the API server therefore run as background tasks, at most one of each kind. A stop preempts any other
-//! act.
+//! block. Acts (operations on PostgreSQL and its data directory), swaps (compare-and-swap writes of the
+//! record), and calls to the API server therefore run as background tasks, at most one of each kind. A stop
+//! preempts other acts.
 //!
 //! The rules of the protocol are in [`ha::decide`], not here. Each act checks its own preconditions again
 //! just before its irreversible step.
@@ -166,8 +166,7 @@ impl Driver {
         .await;
     }
 
-    /// Returns `None` until the cluster's settings have been read, because nothing can be decided without
-    /// them.
+    /// Returns `None` until the cluster's settings, which every decision needs, have been read.
     fn run_iteration(&mut self, now: Instant) -> Option<IterationOutcome> {
         let wanted = self.context.cluster_config.get().settings?;
         let pods: BTreeSet<String> = wanted.members.keys().cloned().collect();
@@ -188,10 +187,9 @@ impl Driver {
         self.context.route_drain.observe(self.routes.points_here(), leads(&view), now);
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // The operator asks for this answer when it rebuilds a lost record. The answer stays true during this
-        // iteration, because `decide` orders no swap while the record is missing, and there is no answer
-        // while a swap runs. The iteration that sees a record again withdraws the answer here, before it
-        // starts a swap.
+        // To rebuild a lost record, the operator asks each member for its newest copy. A swap would outdate
+        // that answer, so it is given only while the record is missing and no swap runs. Once a record exists
+        // again, this call withdraws the answer before any swap starts below.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -205,9 +203,8 @@ impl Driver {
         let closed = self.context.server_facts.get().gate == Gate::Closed;
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
-            // A standby with a closed gate must not be in `pgread`. The successor in a switchover is exempt:
-            // it is about to become primary, and updating `pgread` first would delay the update of `pgwrite`
-            // (K4).
+            // Keep a standby with a closed gate out of `pgread`. The successor in a switchover is exempt: it
+            // is about to become primary, and updating `pgread` first would delay `pgwrite` (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());
@@ -280,7 +277,7 @@ impl Driver {
             Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // The stop is still running, so an action that is decided now could not start.
+            // Report `Stopped` only after the stop act has ended, because no other act can start earlier.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
@@ -335,7 +332,7 @@ impl Driver {
         let context = Arc::clone(&self.context);
         let run = move |actions| async move { act::run_actions(&context, actions).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
-            // The act did not start, so its fence token is unused. Keep the token for the next iteration.
+            // The act did not start, so keep its fence token (the proof of a won swap) for the next try.
             for fence in tokens {
                 self.keep_token(fence);
             }
@@ -418,8 +415,7 @@ impl Driver {
     fn keep_token(&mut self, fence: FenceToken) {
         self.log.won(&fence);
         self.memory.won(fence);
-        // Without the stored time, a restarted agent would not know when its lease expires and would have to
-        // restart PostgreSQL.
+        // A restarted agent needs this time to know when its lease expires, or it must restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
             && let Err(error) = self.context.postmaster.keep_lease(from)
         {

@@ -1,12 +1,11 @@
-//! Bounds limit the size of the modeled cluster and the number of faults. A search covers every state within
-//! one bound.
+//! A bound limits the size of the modeled cluster and the number of faults. A search covers all its states.
 
 use ha::{Rules, Settings, WhenShort};
 
 use crate::member_index::MemberIndex;
 
-/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`.
-/// Mutations switch them off.
+/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`. A
+/// mutation switches one off, to show that the search then finds a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct EnvironmentRules {

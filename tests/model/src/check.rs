@@ -1,6 +1,5 @@
-//! Runs the search with stateright. It checks the invariants in every state. It also requires that a few
-//! states after a failover are reached, because a model that gets stuck early would satisfy the invariants
-//! trivially.
+//! Runs the search with stateright, and checks the invariants in every state. The search must also reach a
+//! few states after a failover, because a model that gets stuck early would satisfy the invariants trivially.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -158,8 +157,7 @@ fn await_result(
     }
     let invariants: Vec<&'static str> = Violation::ALL.into_iter().map(|(_, words)| words).collect();
     let discoveries = checker.discoveries();
-    // Several violations may be found at once. Report the one with the shortest path, so that the output is
-    // reproducible.
+    // If several violations are found, report the shortest path, so that the output is reproducible.
     let broken = discoveries
         .iter()
         .filter(|(name, _)| invariants.contains(*name))

@@ -1,5 +1,4 @@
-//! The command line of `matriarch-model`: searches every state within a bound, or checks that mutations are
-//! detected.
+//! The command line of `matriarch-model`: searches all states within a bound, or tests the mutations.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

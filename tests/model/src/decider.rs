@@ -54,7 +54,7 @@ type MemoTable<K, V> = Mutex<HashMap<K, V, BuildHasherDefault<FastHasher>>>;
 pub struct Decider {
     rules: Rules,
     settings: Settings,
-    /// A mutation: the agent relies on a new `synchronous_standby_names` as soon as `SHOW` returns it.
+    /// A deliberate bug: the agent trusts a new `synchronous_standby_names` as soon as `SHOW` returns it.
     believes_show: bool,
     decisions: MemoTable<Knowledge, Arc<[ModelAction]>>,
     announcements: MemoTable<OwnState, PeerState>,

@@ -21,8 +21,7 @@ impl ModelState {
         MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
     }
 
-    /// The members whose seal is above `epoch`. With `at_most`, only those whose log does not go beyond that
-    /// position.
+    /// The members whose seal is above `epoch` and whose log ends at or before `at_most`, if that is given.
     fn sealed_above(&self, epoch: u8, at_most: Option<ha::Position>) -> MemberSet {
         let sealed = |who: &MemberIndex| {
             let member = self.members.of(*who);
@@ -99,8 +98,7 @@ impl ModelState {
         self.timelines |= bit;
     }
 
-    /// Checks the invariants when a primary opens its gate, which lets clients read everything in its log
-    /// (P6).
+    /// Checks the invariants when a primary opens its gate, which makes its whole log readable (P6).
     pub(crate) fn check_gate_opening(&mut self, who: MemberIndex) {
         let ModelServer::Primary(primary) = self.members.of(who).server else { return };
         let boot = self.members.of(who).boot;
@@ -148,8 +146,7 @@ impl ModelState {
         Some(stream.replied)
     }
 
-    /// Checks that enough standbys have flushed the commit, and that `names` is an electorate of the record
-    /// (I1).
+    /// Checks that enough standbys have flushed the commit, and that `names` is a recorded electorate (I1).
     fn check_acknowledgment(&mut self, who: MemberIndex, end: u8, names: Quorum) {
         let member = self.members.of(who);
         let flushed = self.holders(&member.log.prefix(end));

@@ -1,13 +1,12 @@
-//! A compact form of what one member knows, and its conversion into the `View` and `Memory` that `ha::decide`
-//! takes.
+//! A compact form of what one member knows, and its conversion into the inputs of `ha::decide`.
 //!
 //! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
 //! rebuild it, a few decisions are run at earlier times and their actions are ignored, which leaves old
-//! observations in the memory. The real decision follows an hour later, when every timeout has expired:
-//! suspicion, ranks, grace and `shrinkAfter`.
+//! observations in the memory. The real decision follows an hour later, when every timeout has expired.
 //!
-//! The rest of the memory is part of the state: the token of a won election, seal reports that peers may
-//! remember, whether the log has diverged, and where `synchronous_standby_names` took effect.
+//! Some parts of the memory cannot be rebuilt this way, so the state holds them: the proof of a won election,
+//! seal reports that peers may remember, whether the log has diverged, and the log position at which
+//! `synchronous_standby_names` took effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,8 +154,7 @@ impl Knowledge {
     }
 
     /// Computes the member's announcement. A primary announces right after its last observation. Any other
-    /// member announces after an hour without hearing from a peer, so it suspects the leader whenever the
-    /// protocol allows that.
+    /// member announces after an hour of silence from its peers, so it suspects the leader whenever it may.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };
@@ -218,8 +216,8 @@ impl Knowledge {
         Some((local.view(settings, at(2), local.peers(at(2), false)), at(2)))
     }
 
-    /// The peers as heard at `heard_at`. Outdated seal reports are included only in views of the `past`, from
-    /// which they enter the memory.
+    /// The peers as heard at `heard_at`. Outdated seal reports are included only if `past` is set, so that
+    /// the real decision knows them only from the memory.
     fn peers(&self, heard_at: Instant, past: bool) -> BTreeMap<ha::MemberName, Peer> {
         let mut peers = BTreeMap::new();
         for who in MemberIndex::ALL {

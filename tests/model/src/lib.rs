@@ -7,11 +7,11 @@
 //! - There is no time. Each decision runs an hour after everything that the agent remembers, with
 //!   announcements that were either just heard or lost. So a member may suspect the leader at any moment, and
 //!   safety cannot depend on a timeout ([`knowledge`]).
-//! - The agent's memory is rebuilt for each decision. The state holds only the parts that are not
-//!   observations: tokens of won elections, earlier seal reports, and where `synchronous_standby_names` took
+//! - The agent's memory is rebuilt for each decision. The state holds only what cannot be rebuilt: proofs of
+//!   won elections, earlier seal reports, and the log position at which `synchronous_standby_names` took
 //!   effect.
-//! - An announcement is either current or lost. Of older announcements only seal reports matter: any peer may
-//!   remember the newest report that a member would no longer give (`outlived` in [`state`]).
+//! - An announcement is either current or lost. The exception is a seal report: after a member's report has
+//!   changed, any peer may still remember the previous one (`outlived` in [`state`]).
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
 //!   never. An agent's copy of the record may stay outdated for any time.
 //! - Each action of a decision is a separate step. A seal and its report are one step, and so is a whole

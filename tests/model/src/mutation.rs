@@ -1,5 +1,5 @@
 //! Mutations that each switch off one rule of the protocol. The search must then find a violation, unless the
-//! rule only serves redundancy or progress, or guards against something outside the model.
+//! rule only adds redundancy, ensures progress, or guards against something outside the model.
 
 use ha::{Rule, Rules};
 
@@ -76,16 +76,15 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority: one life, one process here",
             bound: None,
-            // With `HeardGeneration` left on, the leader would be fenced and restarted forever, which exceeds
-            // any bound.
+            // With `HeardGeneration` on, the leader would be fenced and restarted forever, beyond any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {
             name: "late-proof",
             what: "a late proof of a win is used although the winner has sealed itself against that epoch (I2)",
             bound: Some("two-three"),
-            // `WaitForProof` must be off too, because a winner that waits for the proof of its win never
-            // seals against that epoch.
+            // `WaitForProof` must be off too. It keeps a winner from sealing before the answer to its swap
+            // arrives, so this case would never occur.
             switch: |r, _| *r = r.without(Rule::SealBindsToken).without(Rule::WaitForProof),
         },
         Self {

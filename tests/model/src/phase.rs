@@ -17,11 +17,9 @@ pub enum MemberPhase {
     Detached,
     /// A standby that streams from the recorded leader, or tries to.
     Following,
-    /// A standby whose seal is above the epoch of the record. It reports its position and may win the
-    /// election.
+    /// A standby whose seal is above the record's epoch. It reports its position and may win the election.
     Sealed,
-    /// A standby that the record names as the leader: it has won an election, or was the primary before it
-    /// stopped.
+    /// A standby that the record names as leader: it has won an election, or was primary before a restart.
     Recorded,
     Promoting,
     /// A primary whose gate is closed, so clients cannot connect yet.

@@ -27,7 +27,7 @@ impl ModelElectorate {
     }
 
     /// Whether these seals prevent any further commit in this electorate. That takes the seal of its leader,
-    /// or of N − w + 1 of its N standbys.
+    /// or of N − w + 1 of its N standbys, where w is `acks`.
     pub fn satisfied_by(&self, sealed: MemberSet) -> bool {
         let seals = self.members.iter().filter(|who| sealed.contains(*who)).count();
         sealed.contains(self.leader)
@@ -177,8 +177,7 @@ impl ModelRecord {
     }
 }
 
-/// Converts a number that fits in a byte in every state of the model. A larger one becomes `u8::MAX`, which
-/// the search reports as an error.
+/// Converts a number to a byte. All numbers in the model fit, and a larger one would become `u8::MAX`.
 pub fn small(number: impl TryInto<u8>) -> u8 {
     number.try_into().unwrap_or(u8::MAX)
 }

@@ -1,7 +1,7 @@
 //! The state of the modeled cluster, and its canonical form.
 //!
-//! A step from one state to the next is one action of a decision, or one event in PostgreSQL, the network,
-//! the API server or a client, or a crash. There is no time, so any timeout may have expired in any state.
+//! A step from one state to the next is an action of an agent, a crash, or an event in PostgreSQL, the
+//! network, the API server or a client. There is no time, so any timeout may have expired in any state.
 
 use std::sync::Arc;
 
@@ -26,12 +26,11 @@ pub struct ModelUpstream {
 pub struct ModelPrimary {
     /// The end of the first WAL record that the server wrote as a primary.
     pub first: u8,
-    /// The `synchronous_standby_names` that all processes use, or used before `next` was set.
+    /// The `synchronous_standby_names` in effect. While `next` is set, this is the old value.
     pub names: Quorum,
     /// A new `synchronous_standby_names` that only some processes may be using so far (P13).
     pub next: Option<Quorum>,
-    /// The end of the log when `names` took effect. Any position that the agent reads afterward is at least
-    /// this.
+    /// The end of the log when `names` took effect. The agent reads no lower position afterward.
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
@@ -63,8 +62,7 @@ pub struct ModelStream {
     pub flushed: u8,
     /// The position in the last reply that reached the primary.
     pub replied: u8,
-    /// False when the standby has disconnected and its primary has not noticed. The last reply may still
-    /// arrive.
+    /// False once the standby has disconnected, until the primary notices. The last reply may still arrive.
     pub open: bool,
 }
 
@@ -79,7 +77,7 @@ pub struct ModelSealReport {
     pub end: u8,
     /// The life of the member that made the report.
     pub boot: u8,
-    /// The epoch that the member had led and released when it reported.
+    /// The epoch that the member led, if it also announced that its PostgreSQL was down.
     pub released: Option<u8>,
 }
 
@@ -90,8 +88,7 @@ pub struct Token {
     pub timeline: u8,
 }
 
-/// One member with its volume, its PostgreSQL server and its agent. Records are given as indexes into
-/// `ModelState::records`.
+/// One member with its volume, PostgreSQL server and agent. Records are indexes into `ModelState::records`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ModelMember {
     /// Counts the starts of the pod, and so identifies the member's current *life*.
@@ -115,13 +112,13 @@ pub struct ModelMember {
     pub stream: Option<ModelStream>,
     /// The record that the agent last read.
     pub known: Option<u8>,
-    /// The record that this agent has written successfully, while the answer has not arrived.
+    /// The record that this agent has written successfully, until the API server's answer arrives.
     pub unanswered: Option<u8>,
     /// The proof of a successful write, until a promotion or start uses it.
     pub token: Option<Token>,
     /// Set while the server is stopped in order to be rewound to the leader of this epoch.
     pub to_rewind: Option<u8>,
-    /// An outdated report of this member that a peer may still rely on.
+    /// An outdated seal report of this member that a peer may still rely on.
     pub outlived: Option<ModelSealReport>,
 }
 
@@ -172,8 +169,7 @@ pub enum Violation {
     I11,
     S1S8,
     S4,
-    /// The bound needs longer logs or more timelines than the model can store. This is no error of the
-    /// protocol.
+    /// The bound needs longer logs or more timelines than the model can store. The protocol is not at fault.
     Capacity,
 }
 
@@ -288,17 +284,16 @@ impl ModelState {
         self.records.get(usize::from(number?))
     }
 
-    /// Brings the state into a canonical form, so that two states are equal if no later step can distinguish
-    /// them.
+    /// Brings the state into a canonical form, so that states which behave alike compare as equal.
     pub fn canonicalize(&mut self, bound: &Bound) {
         self.forget_outlived(bound);
         self.forget_records();
         self.renumber_log();
     }
 
-    /// Drops outdated seal reports that cannot count in an election of the current or a later epoch. An agent
-    /// with an older record could still use them, but only to seal itself, which it may also do on mere
-    /// suspicion.
+    /// Drops outdated seal reports that are too old to count in any future election. An agent with an older
+    /// record could still react to them, but only by sealing itself. No behavior is lost, because that agent
+    /// may seal at any time anyway.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {
@@ -322,8 +317,7 @@ impl ModelState {
         mark(newest);
         for who in MemberIndex::ALL {
             let member = self.members.of_mut(who);
-            // `last_record` is kept even if `known` is newer, because the agent falls back to it after a
-            // restart.
+            // Keep `last_record` even if `known` is newer, because a restarted agent falls back to it.
             mark(member.known);
             mark(member.unanswered);
             mark(member.last_record);

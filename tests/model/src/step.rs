@@ -34,8 +34,7 @@ pub enum ModelStep {
     Write(MemberIndex),
     /// A member's PostgreSQL server crashes.
     PostgresDies(MemberIndex),
-    /// The server crashes during a promotion, after it has written the first record of the new timeline
-    /// (P24).
+    /// The server crashes during a promotion, after writing the first record of the new timeline (P24).
     PromotionDies(MemberIndex),
     /// An agent dies and starts again.
     AgentDies(MemberIndex),
@@ -151,8 +150,7 @@ impl ProtocolModel {
         steps.push(ModelStep::PodDies(who));
     }
 
-    /// Whether the action passes the checks that the agent's driver makes right before it, and stays within
-    /// the bound.
+    /// Whether the action passes the agent's last checks before it acts, and stays within the bound.
     fn is_possible(&self, state: &ModelState, who: MemberIndex, act: &ModelAction) -> bool {
         let member = state.members.of(who);
         let standby = matches!(member.server, ModelServer::Standby { .. });

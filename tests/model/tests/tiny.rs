@@ -1,5 +1,4 @@
-//! Searches that are fast even in a debug build: the smallest bound, and mutations that are detected within a
-//! few steps.
+//! Searches that are fast even in a debug build: the smallest bound, and mutations that are found quickly.
 
 use model::{Bound, ModelMutation, check};
 

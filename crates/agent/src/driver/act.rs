@@ -1,4 +1,4 @@
-//! Acts: each module carries out one action of the protocol, or one maintenance task, on PostgreSQL.
+//! Acts are operations on PostgreSQL: each module carries out one protocol action or maintenance task.
 //!
 //! Every act checks its precondition again just before its irreversible step, and makes the promise durable
 //! before anything depends on it. An act may be cancelled at any await, so it marks a value as unknown in

@@ -88,7 +88,7 @@ impl std::fmt::Display for NotedWork {
     }
 }
 
-/// Displays a number of bytes in units of 2 to the power of the second field, with one decimal below ten.
+/// `InUnit(bytes, shift)` displays `bytes >> shift`, with one decimal if the result is below ten.
 struct InUnit(u64, u32);
 
 impl std::fmt::Display for InUnit {

@@ -1,4 +1,4 @@
-//! Runs at most one act on the data directory at a time.
+//! Runs at most one act (an operation on PostgreSQL or its data directory) at a time.
 //!
 //! The slot decides whether an offered act starts, waits, or replaces the running one. A slow act must never
 //! delay a stop or a seal. A failed act is retried with exponential backoff, except for a stop, which is
@@ -16,8 +16,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// An act is reported as failing after this many failures in a row.
 const FAILURES_BEFORE_REPORT: u32 = 3;
-/// A failure is reported for this long after the last attempt. An act that is not retried by then is no
-/// longer needed.
+/// A failure is reported for this long. An act that is not retried by then is no longer needed.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The kind of work that runs in the slot.
@@ -81,8 +80,8 @@ pub(crate) struct EndedAct {
 }
 
 impl ActSlot {
-    /// Starts these actions in order as one act, if the slot is free, or if they are more urgent than the
-    /// running act or supersede it. Returns whether they were started.
+    /// Starts these actions in order as one act, and returns whether it did. If another act is running, they
+    /// start only if they are more urgent or make that act obsolete.
     pub(crate) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         &mut self,
         actions: Vec<ServerAction>,
@@ -169,8 +168,8 @@ impl ActSlot {
             .map(|(act, failure)| (act.name(), failure.error.as_str()))
     }
 
-    /// Whether a probe that began at `probed_at` may predate the end of the last promotion. Mistaking such a
-    /// probe for the promotion's result would make the peers elect again although there is a new primary.
+    /// Whether a promotion is running, or ended after the probe of `probed_at` began. Such a probe may still
+    /// show a standby. Taking that for a failed promotion would make the peers elect again needlessly.
     pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }
@@ -201,7 +200,7 @@ impl ActSlot {
     }
 }
 
-/// Whether nothing else may touch the data directory while this action runs.
+/// Whether this action needs exclusive access to the data directory.
 fn owns_data_directory(kind: ServerActionKind) -> bool {
     match kind {
         ServerActionKind::Initialise
@@ -269,7 +268,6 @@ mod tests {
     use crate::driver::fixtures::{self, millis};
     use ha::{Epoch, Names, Purpose, Swap, Version};
 
-    /// Offers an action that never ends.
     fn offer_endless(slot: &mut ActSlot, action: ServerAction, now: Instant) -> bool {
         slot.offer_actions(vec![action], now, |_| std::future::pending())
     }

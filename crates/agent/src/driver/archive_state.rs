@@ -1,5 +1,5 @@
-//! The shared state of WAL archiving and backups. The main loop sets this member's duty and reads the status.
-//! The tasks in [`super::archiving`] do the work.
+//! The shared state of WAL archiving and backups. The main loop sets this member's duty (whether it pushes or
+//! keeps finished WAL) and reads the status. The tasks in [`super::archiving`] do the work.
 
 pub(super) mod destination;
 pub(super) mod duty;
@@ -56,9 +56,8 @@ impl Archiving {
         }
     }
 
-    /// Returns PostgreSQL's archive settings. Whether it archives depends on the pod, not on the current
-    /// spec: changing `archive_mode` needs a restart, and each change of `spec.backup` replaces the pods
-    /// anyway.
+    /// Returns PostgreSQL's archive settings. They depend on the pod, not on the current spec: changing
+    /// `archive_mode` needs a restart, and a change of `spec.backup` replaces the pods anyway.
     pub(super) fn setting(&self, bootstrap: Bootstrap) -> anyhow::Result<ArchiveMode> {
         if self.installation.is_none() {
             return Ok(ArchiveMode::Off);
@@ -86,7 +85,7 @@ impl Archiving {
         self.directory.join("agent")
     }
 
-    /// On the leader, adds the state of the archive to the notes for the peers and for the status.
+    /// On the leader, adds the state of the archive to `notes`, which go to the peers and into the status.
     pub(super) fn add_to_notes(&self, wanted: &MemberSettings, notes: &mut MemberNotes) {
         let destinations = self.destinations.borrow().clone();
         if destinations.is_empty() {
@@ -99,7 +98,8 @@ impl Archiving {
             state.status.problem = problem.map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
             state.status.gap = gaps.get(&state.status.name).cloned();
         }
-        // Standbys keep a segment until every repository has it. An unknown end is `None`, which sorts first.
+        // Report the repository that is furthest behind, because standbys must keep a segment until every
+        // repository has it. If any repository's end is unknown, the minimum is `None`.
         notes.archived = locked.iter().map(|state| state.last_segment.clone()).min().flatten();
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
@@ -137,7 +137,7 @@ impl Archiving {
                 return;
             }
             _ => {
-                // Each epoch has one leader, so this ignores former leaders.
+                // Compare the epoch, to ignore former leaders that still claim to lead.
                 let leads = |name: &&MemberName| {
                     let peer = view.peers.get(*name);
                     peer.is_some_and(|peer| peer.announcement.leads == Some(said.record_epoch))

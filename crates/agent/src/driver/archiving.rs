@@ -4,11 +4,10 @@
 //! because a standby may take over before the old leader has archived everything (B3). Only the leader
 //! pushes. It tells the standbys how far the archive reaches, and only then do they release their copies.
 //!
-//! Archiving must never prevent a start, a stop, a promotion or a write. Only the stop of the last member
-//! waits briefly for the archive, and unarchived WAL may take only a share of the volume (B5).
+//! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL may fill only a
+//! share of the volume, and a stop waits for the archive only briefly, and only on the last member (B5).
 //!
-//! Each repository has its own tasks, so that an unreachable repository does not hold back WAL from the
-//! others.
+//! Each repository has its own tasks, so that an unreachable repository does not delay the others.
 
 mod backups;
 mod final_push;
@@ -76,7 +75,7 @@ async fn supervise_destinations(context: Arc<Context>) {
     }
 }
 
-/// Returns the repositories without their retention, so that changing the retention interrupts no backup.
+/// Returns the repositories with `retention` cleared, so that changing it does not interrupt a backup.
 fn written_repositories(config: &ClusterConfig) -> Vec<Repository> {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.as_ref());
     let written = backup.into_iter().flat_map(api::Backup::written);

@@ -53,8 +53,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) server_ready: bool,
     /// Whether the client certificate and key for connections to an upstream are installed.
     pub(crate) client_ready: bool,
-    /// The host name in a server certificate that the user supplied. Such a certificate lacks the members'
-    /// own names.
+    /// The host name in a user-supplied server certificate, which lacks the members' own names.
     pub(crate) foreign_server_name: Option<String>,
     /// Incremented whenever a TLS file of PostgreSQL changes, which requires a reload.
     pub(crate) tls_generation: u64,
@@ -200,8 +199,7 @@ impl ClusterConfigWatch {
         });
     }
 
-    /// Watches the Secret that `spec.postgres.hbaSecret` names, and switches to another one when the name
-    /// changes.
+    /// Watches the Secret that `spec.postgres.hbaSecret` names, also after the name has changed.
     async fn follow_hba_secret(self, start: impl Fn(&str) -> ObjectChanges<Secret>) {
         let named = |known: &ClusterConfig| {
             known.settings.as_ref().and_then(|settings| settings.postgres.hba_secret.clone())
@@ -240,7 +238,7 @@ impl ClusterConfigWatch {
     }
 }
 
-/// Sets `place` to `value`, and returns whether that changed it.
+/// Returns whether `place` has changed.
 fn set_if_changed<T: PartialEq>(place: &mut T, value: T) -> bool {
     let changed = *place != value;
     *place = value;

@@ -1,4 +1,4 @@
-//! The state that the main loop, the probe and all acts share: this member's identity, paths and clients.
+//! The state that the main loop, the probe and all acts (operations on PostgreSQL) share.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -60,14 +60,13 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The run of PostgreSQL and the Secrets for which the passwords were last compared.
+    /// When passwords were last compared: the `ServerFacts::run` of PostgreSQL, and the Secrets at that time.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
     /// For calls to the API server.
     pub(crate) calls: Calls,
-    /// The leader that the next start after a rewind streams from. The directory is not consistent without
-    /// its WAL.
+    /// The leader to stream from after a rewind. The rewound directory needs its WAL to become consistent.
     pub(crate) upstream_after_rewind: Mutex<Option<Upstream>>,
     /// The last attempt to create the first data directory, if it failed.
     pub(crate) failed_attempt: FailedAttempt,
@@ -112,7 +111,7 @@ impl Context {
         self.session_pool.session(&self.layout, self.postmaster.current_state().pid()).await
     }
 
-    /// Whether the server answers that it is starting up and rejects connections (P29).
+    /// Whether the server rejects connections with "starting up" (P29).
     pub(crate) async fn rejects_connections(&self) -> bool {
         matches!(self.session().await, Err(ConnectError::Starting(_)))
     }
@@ -127,9 +126,8 @@ impl Context {
         self.sample_work(what, patience, ProcessWork::of_server)
     }
 
-    /// Like [`Self::sample_server_work`], for the processes that `of` finds from the postmaster's PID. The
-    /// first sample is left empty to save time, because most waits end before the second one and clients may
-    /// be waiting.
+    /// Like [`Self::sample_server_work`], but `of` selects the processes, given the postmaster's PID. The
+    /// first sample measures nothing: clients may be waiting, and most waits end before a second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -187,8 +185,7 @@ impl Context {
         self.cluster_config.get().settings.context("no settings have been read yet")
     }
 
-    /// Returns the binaries for the data directory, or for the major version in the spec if there is no data
-    /// yet.
+    /// Returns the binaries for the data directory, or for the spec's major version if there is no data yet.
     pub(crate) fn binaries(&self) -> anyhow::Result<Binaries> {
         let mut known = self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = self.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
@@ -280,7 +277,7 @@ impl Context {
 
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
-    /// Unknown names are written as a placeholder that no standby matches. An empty value would release
+    /// If `names` is unknown, a placeholder that no standby matches is written. An empty value would release
     /// waiting commits (P5).
     pub(crate) fn configuration(
         &self,

@@ -1,8 +1,7 @@
 //! Detects a PostgreSQL that keeps exiting before its member is ready.
 //!
-//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The act
-//! that started it has succeeded by then, so without this count the member would be reported as recovering
-//! forever.
+//! A standby may exit minutes after its start, for example at a WAL record that it cannot replay. The start
+//! has long been reported as a success by then, so the member would seem to be recovering forever.
 
 use std::time::Duration;
 
@@ -12,8 +11,7 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// The report ends this long after the last exit, because the cause may have been fixed and a long replay may
-/// be running.
+/// The report ends this long after the last exit, because the cause may be fixed and a long replay running.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
@@ -55,7 +53,7 @@ impl CrashLoop {
         (self.exits == CRASH_LOOP_EXITS).then_some(why)
     }
 
-    /// Returns the name and the error for the member's problem report, while the crash loop lasts.
+    /// While the crash loop lasts, returns what fails and why, for the member's problem report.
     pub(crate) fn failure(&self, now: Instant) -> Option<(&'static str, &str)> {
         let is_recent = now.since(self.exited_at) < FORGOTTEN_AFTER;
         (self.exits >= CRASH_LOOP_EXITS && is_recent).then_some(("PostgreSQL", &self.error))

@@ -47,7 +47,7 @@ impl DecisionLog {
         }
     }
 
-    /// Logs that a fence token was stored in [`ha::Memory`].
+    /// Logs that a fence token (the proof of a won swap) was stored in [`ha::Memory`].
     pub(crate) fn won(&mut self, fence: &FenceToken) {
         self.append(&Line::Won { fence });
     }
@@ -109,7 +109,7 @@ mod tests {
             let now = Instant::default().after(Duration::from_secs(turn.into()));
             let mut view = fixtures::view(fixtures::record(1, 1), fixtures::standby(None));
             if turn == 3 {
-                // The Lease is deleted right after a win, so only the written record shows that win.
+                // The Lease is deleted right after this member has won, so only `Line::Wrote` shows the win.
                 let written = Record { generation: 9, ..fixtures::record(0, 2) };
                 log.wrote(&written);
                 memory.wrote(&written);

@@ -1,7 +1,7 @@
 //! Sends Kubernetes Events on the PostgresCluster.
 //!
-//! The agent sends an Event when an act has changed something, or when a user has to correct something. The
-//! main loop never waits for that.
+//! The agent sends an Event when it has changed PostgreSQL or its data, or when a user has to correct
+//! something. The main loop never waits for an Event to be sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,8 +68,7 @@ impl EventSender {
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// Reports that PostgreSQL refuses the newest parameters. `has_good` means that it has run with other
-    /// parameters before.
+    /// `has_good` means that PostgreSQL has run with other parameters before.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };

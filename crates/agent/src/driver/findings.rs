@@ -1,5 +1,4 @@
-//! Updates the findings: warnings for the user about this member, such as lowered durability or a full
-//! volume.
+//! Updates the findings: warnings about this member, such as lowered durability or a full volume.
 
 use postgres::Layout;
 use postgres::diverged_wal::{self, KeptContents};
@@ -27,7 +26,7 @@ pub(crate) fn update_findings(context: &Context, change: impl FnOnce(&mut Findin
     });
 }
 
-/// Updates only the list of diverged WAL, after it has changed while no server runs.
+/// Updates only the list of diverged WAL. Call this after changing that WAL while PostgreSQL is stopped.
 pub(crate) async fn update_diverged_wal(context: &Context) -> anyhow::Result<()> {
     let diverged_wal = list_diverged_wal(&context.layout).await?;
     update_findings(context, |findings| findings.diverged_wal = diverged_wal);

@@ -1,5 +1,4 @@
-//! Fixtures for unit tests, in a cluster of three: `pg-0` is this member, and `pg-1` and `pg-2` are its
-//! peers.
+//! Fixtures for unit tests, in a cluster of three: this member `pg-0`, and its peers `pg-1` and `pg-2`.
 
 use std::collections::BTreeMap;
 

@@ -82,8 +82,7 @@ pub(super) fn lines_with_options(
     user_settings.hba.iter().map(line).collect()
 }
 
-/// Writes the options that these settings take from the Secret. Returns a message for each option whose value
-/// is unusable.
+/// Writes a file for each option that comes from the Secret. Returns a message for each unusable value.
 pub(super) fn write_options(
     user_settings: &PostgresSettings,
     secret: &HbaSecretContents,

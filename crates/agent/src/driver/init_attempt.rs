@@ -30,7 +30,7 @@ pub(crate) struct InitSql {
 }
 
 impl InitAttempt {
-    /// Whether these settings give the same attempt, ignoring the contents of their ConfigMaps and Secrets.
+    /// Whether this attempt used the same settings as `wanted`, apart from ConfigMap and Secret contents.
     pub(crate) fn is_for(&self, wanted: &MemberSettings) -> bool {
         let previous = &self.settings;
         let source = (&previous.backup, &previous.restore) == (&wanted.backup, &wanted.restore);

@@ -33,8 +33,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     let is_standby = in_recovery(&session).await?;
     let mut foreign_settings = Vec::new();
-    // After a restart of the agent, the upstream or the names are unknown, so the expected file is unknown,
-    // too.
+    // A restarted agent cannot render the expected file until it knows the upstream or the standby names.
     let known = if is_standby { facts.upstream.is_some() } else { facts.names != Names::Unknown };
     if known {
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
@@ -43,8 +42,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
             if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // Mark the names as unknown, so that the leader sets and verifies them again. If they had
-                // been emptied, commits wait for standbys only after every process has reloaded (rule 7a).
+                // Mark the names as unknown, so that the leader sets and verifies them again. Rewriting the
+                // file is not enough: after an empty value, commits wait for standbys only once every process
+                // has reloaded (rule 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;

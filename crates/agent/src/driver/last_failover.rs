@@ -1,7 +1,7 @@
 //! Measures the last failover or switchover on the new leader, for `status.lastFailover`.
 //!
-//! A failover begins with the former leader's last sign of life, its report that PostgreSQL has ended, or the
-//! announcement of a switchover. It ends when the new leader's gate opens.
+//! The measurement begins when the former leader was last heard, reported that its PostgreSQL had ended, or
+//! announced a switchover. It ends when the new leader's gate opens.
 //!
 //! In quorum mode nothing is lost. In asynchronous mode and after a forced promotion, the former leader may
 //! have written WAL beyond the point where the new timeline forks. The loss is measured from that point to
@@ -44,7 +44,7 @@ enum FailoverCause {
 impl FailoverCause {
     fn text(self) -> &'static str {
         match self {
-            // Programs compare this text, so it keeps the older term.
+            // Programs compare this text, so it must not change to "switchover".
             Self::Planned => "planned hand-over",
             Self::Released => "the leader's PostgreSQL had ended",
             Self::Silent => "the leader was not heard any more",
@@ -123,7 +123,7 @@ impl FailoverObserver {
         }
     }
 
-    /// Raises the loss when the former leader is back and reports more WAL than before.
+    /// Increases `lost_bytes` when the former leader is back and reports more WAL than before.
     fn update_lost_bytes(&mut self, view: &View) {
         let Some(ObservedFailover { reported, from, fork: Some((timeline, fork)) }) = &mut self.seen else {
             return;

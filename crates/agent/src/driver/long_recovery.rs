@@ -1,7 +1,7 @@
 //! Detects a member that is unready only because it has a lot to replay, rewind or clone.
 //!
-//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database needs
-//! longer with any pod template, so the member reports that it makes progress, and the operator waits.
+//! The operator reverts a roll-out if its first member stays unready for five minutes. A large database may
+//! need longer even if the new pod template is fine, so the operator waits while the member reports progress.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl LongRecovery {
         let advances = match postgres {
             // A clone, a rewind and a start fail when they stall, so they count as progress while they run.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // The standby waits for a transaction on the leader to end (P29).
+            // The standby rejects connections only until a transaction on the leader ends (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
                 // Without a session, `received` holds the replay position from the control file.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// The pause after an incomplete attempt, and between applying two changes.
+/// The pause after an incomplete attempt, and the shortest pause before a change is applied.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after PostgreSQL has refused an object. Users may fix the cause by SQL, which triggers no
-/// attempt.
+/// The pause after PostgreSQL has refused an object. Retries are needed because the agent does not notice
+/// when a user fixes the cause by SQL.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause if nothing has changed and nothing was refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -19,7 +19,7 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The run of PostgreSQL and the version of the wanted objects, set once all of them were tried.
+    /// The `ServerFacts::run` and the version of the wanted objects. `None` until every object was tried.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,
@@ -32,8 +32,7 @@ impl ManagedDatabases {
         Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).report)
     }
 
-    /// Whether it is time to apply this version of the wanted objects. `begun` is the start of the last
-    /// attempt.
+    /// Whether it is time to apply this version of the wanted objects. The last attempt started at `begun`.
     pub(crate) fn is_due(&self, run: u64, version: &str, begun: Option<Instant>, now: Instant) -> bool {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let pause = match &last.complete_for {
@@ -66,8 +65,7 @@ impl ManagedDatabases {
         all
     }
 
-    /// Stores the outcome of an attempt. `left` are the objects that it had no time for, which keep their
-    /// last report.
+    /// Stores an attempt's outcome. Objects in `left` were skipped for lack of time and keep their report.
     pub(crate) fn set_outcome(&self, complete_for: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_left = |uid: &String| left.iter().any(|mark| mark.uid == *uid);

@@ -1,7 +1,7 @@
 //! Watches the members' pods by name, for their addresses, UIDs and labels (K17).
 //!
-//! The peer channel connects to these addresses and never uses DNS (K5). The address of a pod that has ended
-//! is never passed on, and known addresses are kept while the API server is unavailable.
+//! The agent connects to its peers at these addresses and never uses DNS (K5). It ignores the addresses of
+//! pods that have ended, and keeps known addresses while the API server is unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,6 @@ impl MemberPods {
         self.facts.subscribe()
     }
 
-    /// Starts and stops watches, so that exactly these pods are watched.
     pub(crate) fn watch_exactly(&mut self, pods: &BTreeSet<String>) {
         let before = self.watched.len();
         self.watched.retain(|name, task| {

@@ -1,5 +1,4 @@
-//! Builds the sentence that explains why this member does not serve. It becomes part of a condition of the
-//! PostgresCluster.
+//! Builds the sentence that explains why this member does not serve, for a condition of the PostgresCluster.
 //!
 //! The sentence joins the reason of the readiness probe (K7), the protocol's reasons, and the error of a
 //! failing act. Problems that end within seconds are left out. The sentence is not updated if only its
@@ -56,8 +55,8 @@ impl LastingProblem {
     }
 }
 
-/// Adds to the peers' problems what only the leader can see: the transactions that keep standbys from
-/// accepting connections (P29).
+/// Extends the problem of each standby that rejects connections with its cause: open transactions that only
+/// the leader can see (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,
@@ -84,8 +83,7 @@ fn describe(seen: Symptoms<'_>) -> Option<String> {
         if failing.is_none() {
             parts.push(why.clone());
         }
-        // Leave out the reasons for waiting while an act keeps failing, because they change with each
-        // attempt.
+        // While an act keeps failing, omit the reasons for waiting, because they change with each attempt.
         let reasons = decision.because.iter().filter(|reason| failing.is_none() || !waits(reason));
         parts.extend(reasons.filter_map(explain_reason));
     }
@@ -135,8 +133,7 @@ fn explain_reason(reason: &Reason) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Returns the words of a text without their digits. Line numbers stay, because the user needs them to
-/// correct a file.
+/// Returns the words of a text without digits, except for line numbers, which the user needs to fix a file.
 fn without_numbers(text: &str) -> impl Iterator<Item = String> {
     let mut is_line = false;
     text.split(' ').map(move |word| {

@@ -1,8 +1,7 @@
 //! Validates the user's part of PostgreSQL's configuration, and tracks which version of it is used.
 //!
 //! New values are used only if PostgreSQL accepts them. Otherwise the last good ones stay, so that neither
-//! the running server nor its next start is harmed. The refusal is reported until the user corrects the
-//! values.
+//! the running server nor its next start is harmed. A refusal is reported until the values are corrected.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -27,7 +26,7 @@ const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct ParameterState {
     /// The last values that PostgreSQL accepted.
     pub(crate) accepted: Option<PostgresSettings>,
-    /// The last values that PostgreSQL has run with while none of them waited for a restart.
+    /// The last values that PostgreSQL has run with in full, with no restart pending.
     pub(crate) proved: Option<PostgresSettings>,
     /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
@@ -54,7 +53,7 @@ pub(crate) struct LoadedConfiguration {
 }
 
 impl ParameterState {
-    /// Returns `wanted`, or the last accepted values if there are any and PostgreSQL has refused `wanted`.
+    /// Returns `wanted`, unless PostgreSQL has refused it and has accepted other values before.
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
@@ -69,7 +68,6 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    /// Loads the stored values.
     pub(crate) fn load(kept: PathBuf) -> Self {
         let read =
             |path: &Path| std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -111,8 +109,7 @@ impl Parameters {
         self.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
     }
 
-    /// Lets PostgreSQL's own programs check new values, and returns whether they were accepted. Needs a data
-    /// directory.
+    /// Checks new values with PostgreSQL's programs, and returns whether they pass. Needs a data directory.
     pub(crate) async fn check_and_accept(
         &self,
         wanted: &PostgresSettings,
@@ -149,8 +146,7 @@ impl Parameters {
         Ok(false)
     }
 
-    /// Writes the options of `pg_hba.conf` that these values take from a Secret. Returns the problems with
-    /// the Secret.
+    /// Writes the `pg_hba.conf` options that come from a Secret. Returns the problems with the Secret.
     async fn write_hba_options(
         &self,
         wanted: &PostgresSettings,
@@ -176,8 +172,7 @@ impl Parameters {
         });
         let (Some(secret), Ok(_)) = (secret, parse_user_parameters(wanted)) else { return Ok(Vec::new()) };
         let (wanted, directory) = (wanted.clone(), cluster_config.hba_options_directory());
-        // If the new lines are refused, the old ones stay in effect, so update their values from the Secret,
-        // too.
+        // Also update the options of the current lines, which stay in effect if the new ones are refused.
         let in_effect =
             in_effect.filter(|others| *others != wanted && others.hba_secret == wanted.hba_secret);
         let write = move || {

@@ -1,5 +1,4 @@
-//! Decides whether a peer counts as present for routes, the status and backups. Elections have their own
-//! timeouts.
+//! Decides whether a peer counts as present for routes, status and backups. Elections use other timeouts.
 
 use std::time::Duration;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use ha::{Instant, Postgres, RecordView, View};
 
-/// How long a former leader stays after `pgwrite` has moved, because kube-proxy follows up to a second late.
-/// Clients that still arrive retry at once if the port is closed, but only after a second or more if the
-/// pod's address is gone (K4).
+/// How long a former leader's pod stays after `pgwrite` has moved, because kube-proxy lags by up to a second.
+/// While the pod exists, late clients are refused and retry at once. Without it, their connection attempts
+/// would hang for a second or more (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(2);
 const MAX_LINGER: Duration = Duration::from_secs(15);
 
@@ -27,7 +27,7 @@ impl PodTermination {
         }
     }
 
-    /// Whether the pod may end. `busy` means that an act, a swap or a call to the API server is running.
+    /// Whether the pod may end. `busy` means that work on PostgreSQL or an API call is still running.
     pub(super) fn may_end(&mut self, view: &View, busy: bool, now: Instant) -> bool {
         let down = matches!(view.postgres, Postgres::Absent | Postgres::Stopped(_));
         if !down || busy {

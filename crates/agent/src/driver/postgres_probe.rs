@@ -1,8 +1,7 @@
-//! Probes this member's PostgreSQL: through one session while it runs, and by its control file while it is
-//! stopped.
+//! Probes this member's PostgreSQL: through a session while it runs, and by its control file otherwise.
 //!
-//! A failed probe proves nothing: even if nothing listens, only the supervisor knows which processes are left
-//! (P7). Facts that no query can show come from [`super::server_facts`].
+//! A failed probe does not prove that PostgreSQL has stopped: only the supervisor knows which processes are
+//! left (P7). Facts that no query can show come from [`super::server_facts`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,8 +116,7 @@ async fn probe_repeatedly(context: Arc<Context>, results: watch::Sender<ProbedSt
     }
 }
 
-/// Waits until the walreceiver exits, so that the end of the leader's stream in a switchover is noticed at
-/// once.
+/// Waits until the walreceiver exits, so that a switchover notices the end of the stream at once.
 async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     match stream {
         Some((_, process)) => process.wait_for_end().await,
@@ -126,8 +124,8 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// Estimates when the newest WAL arrived. If this probe shows new WAL, that is the later of the previous
-/// probe's start and the sender's last message. Otherwise the time is unchanged.
+/// Estimates when the newest WAL arrived. If this probe shows new WAL, the estimate is the start of the
+/// previous probe or the sender's last message, whichever is later. Otherwise the old estimate stays.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
@@ -259,7 +257,7 @@ fn primary(context: &Context, seen: &server::ObservedPrimary) -> ha::Primary {
         gate: facts.gate,
         names: facts.names,
         flushed: seen.flushed,
-        // While the first record is unknown, use a position that no standby can have flushed.
+        // If the first WAL record is unknown, keep the gate closed with a position that no standby can reach.
         first_record: facts.first_record.unwrap_or(Lsn(u64::MAX)),
         fence_xid: facts.fence_xid,
         walsenders,

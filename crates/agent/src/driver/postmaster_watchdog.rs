@@ -9,7 +9,7 @@
 //!
 //! The watchdog must not kill a postmaster that is only slow, or whose whole machine was frozen. So time
 //! counts only while this task itself runs on schedule, and several connections must go unanswered. Any
-//! answer resets the timer, even a refusal, which means that PostgreSQL is starting or stopping.
+//! answer resets the timer. So does a refusal, because it means that PostgreSQL is starting or stopping.
 //! `crates/postgres/tests/servers/lifecycle.rs` and the end-to-end scenario `postmaster-frozen` test this
 //! against real servers.
 
@@ -44,8 +44,7 @@ struct WatchdogLimits {
     /// A postmaster that is stopped by a signal is killed after `failover.fence` (3 s by default), but never
     /// earlier than this, because a short stop does no harm.
     min_stopped: Duration,
-    /// A longer gap between two polls means that the machine was suspended or overloaded, or the container
-    /// was frozen.
+    /// A longer gap between two polls means that the machine or the container was frozen or overloaded.
     max_poll_gap: Duration,
 }
 
@@ -98,7 +97,7 @@ async fn kill_unresponsive(context: &Context, event_sender: &EventSender, pid: u
         let note = format!("{what}: all processes of PostgreSQL were killed");
         event_sender.send_warning(&wanted.cluster.uid, "NotAccepting", &note);
     }
-    // There is no timeout, as in fencing, because a process in uninterruptible sleep must be waited for.
+    // Wait without a timeout, as in fencing: a process in uninterruptible sleep exits only when it wakes.
     if let Err(error) = context.postmaster.kill_all().await {
         tracing::error!(error = telemetry::report(&error), "PostgreSQL could not be killed");
     }
@@ -305,7 +304,7 @@ mod tests {
         assert_eq!(ended, Some((63_000, Hang::Stopped(FENCE))), "the time counts from the thaw");
     }
 
-    /// A tenth of the production limits.
+    /// A tenth of the production limits, except for `max_poll_gap`.
     const QUICK: WatchdogLimits = WatchdogLimits {
         poll_interval: Duration::from_millis(50),
         probe_interval: Duration::from_millis(200),
@@ -323,7 +322,7 @@ mod tests {
         ..QUICK
     };
 
-    /// A process that can be stopped, and a socket.
+    /// Stands in for a postmaster: a child process that takes signals, and a Unix socket.
     struct FakePostmaster {
         process: std::process::Child,
         layout: Layout,

@@ -19,8 +19,7 @@ impl ProcessHandle {
     )]
     pub(crate) fn open(pid: i32) -> Option<Self> {
         let process = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
-        // SAFETY: an `OwnedFd` stays the same open descriptor until it is dropped, and it outlives the
-        // registration.
+        // SAFETY: the `OwnedFd` keeps the same descriptor open for as long as the registration lasts.
         let registered = unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) };
         registered.ok().map(Self)
     }

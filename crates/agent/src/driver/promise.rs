@@ -24,8 +24,8 @@ impl PromiseStore {
     /// Reads the promise of this volume. Creates one with a random incarnation if the volume has neither a
     /// promise nor a data directory.
     ///
-    /// Fails if the file is not a valid promise, or if there is data without a promise. In neither case may
-    /// the member take a new identity (I3).
+    /// Fails if the file is not a valid promise, or if there is data without a promise. A new incarnation
+    /// would discard the member's seals in both cases (I3).
     pub(crate) async fn open(layout: &Layout, cluster_uid: &str) -> anyhow::Result<Self> {
         let (layout, uid) = (layout.clone(), cluster_uid.to_owned());
         let file = DurableFile::new(layout.promise());
@@ -49,8 +49,8 @@ impl PromiseStore {
     /// Changes the promise durably. Returns only once the change would survive a power cut. An update that
     /// changes nothing writes nothing.
     ///
-    /// The whole change runs on a blocking thread, so that cancelling the caller cannot leave the file ahead
-    /// of the copy in memory.
+    /// The change runs on a blocking thread, which finishes even if the caller is cancelled. So the file and
+    /// the copy in memory always end up equal.
     pub(crate) async fn update(
         &self,
         change: impl FnOnce(&mut Promise) + Send + 'static,
@@ -86,8 +86,8 @@ fn load_or_create(
 ) -> anyhow::Result<Promise> {
     layout.prepare().context("preparing the volume")?;
     if let Some(promise) = file.load()? {
-        // A cluster that was recreated on retained volumes has another UID. Its record decides whether it may
-        // use this data (K15).
+        // Only warn: a cluster that was recreated on retained volumes has a new UID. The record decides
+        // whether that cluster may use this data (K15).
         if promise.cluster_uid != cluster_uid {
             tracing::warn!(
                 promised = promise.cluster_uid,

@@ -1,8 +1,8 @@
 //! Reads the record from the Lease, and is the only place in the agent that changes it.
 //!
 //! Only a direct read counts. A watch event merely requests one, because resource versions are opaque and a
-//! watch may lag behind an earlier answer. Two swaps never run at once, a win is reported only after the API
-//! server has confirmed it, and an error is never treated as a change (§2).
+//! watch may lag behind an earlier answer. Swaps (compare-and-swap writes) run one at a time. A swap is won
+//! only once the API server has confirmed it, and an error is never treated as a change (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +52,8 @@ impl KnownRecord {
 
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The caller must store the token and the record ([`RecordClient::store_read`]) together. A decision
-    /// that saw the win without the token would attribute it to an earlier agent process.
+    /// The caller must store the token and the record ([`RecordClient::store_read`]) before the next
+    /// decision. Without the token, that decision would assume that an earlier agent process had won.
     Won {
         token: FenceToken,
         /// The record as it was written.
@@ -160,8 +160,7 @@ impl RecordClient {
         SwapOutcome::NotWon { why: format!("the outcome of the swap is unknown: {why}") }
     }
 
-    /// Renews the Lease without changing the record. In quorum mode, this only shows users that the leader is
-    /// alive.
+    /// Renews the Lease without changing the record. In quorum mode, this is only a sign of life for users.
     pub(crate) async fn renew_lease(&self) {
         let Ok(_lock) = self.0.request_lock.try_lock() else { return };
         let Some(snapshot) = self.get().snapshot else { return };
@@ -176,7 +175,7 @@ impl RecordClient {
         }
     }
 
-    /// Stores the result of a read or a swap. After an error, the last snapshot stays but is not confirmed.
+    /// Stores the result of a read or a swap. After an error, the last snapshot and its timestamps stay.
     pub(crate) fn store_read(&self, read: RecordRead, asked_at: Instant) {
         self.0.state.send_if_modified(|state| {
             let next = match read {
@@ -185,8 +184,7 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // Use now, not `asked_at`: the renewal may have been sent just before this answer
-                        // (§5).
+                        // Use now, because the leader may have renewed the Lease after `asked_at` (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

@@ -1,6 +1,6 @@
 //! Maintains the record: keeps a copy on the volume, adjusts how often it is read, and renews the Lease.
 //!
-//! The Lease is never renewed while a swap runs, and an older record never replaces a newer copy.
+//! The Lease is never renewed during a write of the record, and an older record never replaces a newer copy.
 
 use std::time::Duration;
 
@@ -100,9 +100,9 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether every standby of the electorate has recently confirmed this leader. An election needs their seals,
-/// so the leader then need not read the record to know that it still leads. When a standby falls silent, the
-/// record is read at once, long before `failover.fence` has passed (I14).
+/// Whether every standby of the electorate has recently confirmed this leader. No election can succeed
+/// without their seals, so the leader then knows that it still leads without reading the record. When a
+/// standby falls silent, the record is read at once, long before `failover.fence` has passed (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

@@ -1,7 +1,7 @@
 //! Observes a standby that rejects connections, through its files and processes (P29).
 //!
-//! Most servers accept connections a moment after their start, so this is used only for those that do not. A
-//! directory that may be inconsistent is never reported as a standby, because its WAL position is unknown.
+//! Most servers accept connections a moment after their start, so this module waits for a grace period first.
+//! A directory that may be inconsistent is never reported as a standby, because its WAL position is unknown.
 
 use std::time::Duration;
 
@@ -82,8 +82,8 @@ impl RejectingStandby {
     }
 }
 
-/// Records where the WAL files of a rewound directory end, unless it streams. The protocol compares that
-/// position with the WAL that the leader still has.
+/// Records where the WAL files of a rewound directory end, unless the server is streaming. The protocol
+/// checks whether the leader still has the WAL after that position.
 async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&context.binaries()?, &context.layout.data(), control.segment);
     let streams = rejecting_standby::has_walreceiver(&context.layout, &context.config.cluster)?;
@@ -92,7 +92,7 @@ async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64)
     Ok(())
 }
 
-/// Returns the position that recovery has reached at least.
+/// Returns a lower limit for the replay position.
 fn reached(control: &ControlData) -> Position {
     let lsn = control.minimum_recovery_end.map_or(control.redo, |minimum| minimum.lsn.max(control.redo));
     Position { timeline: control.reached(), lsn }

@@ -1,5 +1,4 @@
-//! Finds out which members were removed permanently, so that their slots and replication roles may be
-//! dropped.
+//! Finds the members that were removed for good, so that their slots and replication roles may be dropped.
 //!
 //! A slot is named after an incarnation, so it does not show which pod owned it. But once the incarnation of
 //! every member in the spec is known, all other slots belong to removed members. Until then nothing is

@@ -2,8 +2,7 @@
 //!
 //! A slot retains WAL for its member and, with `hot_standby_feedback`, the rows that the member's queries
 //! see. An unused slot must not fill the volume or hold back VACUUM, so it is dropped or its `xmin` is
-//! cleared. No slot is created for a silent member, and the slot of a member that may come back and stream is
-//! never dropped.
+//! cleared. A peer gets a slot only if it was heard recently, and keeps it while it may come back and stream.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,8 +38,7 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     drop_removed_members(context, &session, is_standby).await
 }
 
-/// Drops slots that PostgreSQL has invalidated. When their members return, they get new slots and are cloned
-/// again.
+/// Drops slots that PostgreSQL has invalidated. If their members return, they get new slots and clone again.
 async fn drop_invalidated(context: &Context, session: &Session) -> anyhow::Result<()> {
     let lost = drop_lost_slots(session).await?;
     if !lost.is_empty() {

@@ -5,7 +5,7 @@
 //!
 //! The gate stays closed until the record names another leader, the EndpointSlice of `pgwrite` has moved, and
 //! kube-proxy has had time to follow. If the slice does not move, the gate opens after a timeout, so that
-//! readers are not locked out forever. A standby that was not the leader is never closed, so that reads
+//! readers are not locked out forever. A standby that was not the leader keeps its gate open, so that reads
 //! continue without the API server.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,10 +15,10 @@ use ha::Instant;
 
 /// kube-proxy takes up to a second to follow a slice (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(1);
-/// How long the gate stays closed once another member leads, if the slice still points here or cannot be
-/// read.
+/// How long the gate stays closed under another leader, if the slice still points here or cannot be read.
 const MAX_CLOSED_WITH_LEADER: Duration = Duration::from_secs(5);
-/// How long the gate stays closed while no other member leads. This member may have the only readable copy.
+/// How long the gate stays closed while no other member leads. It must open eventually, because this member
+/// may have the only readable copy.
 const MAX_CLOSED_WITHOUT_LEADER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

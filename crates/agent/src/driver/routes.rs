@@ -2,7 +2,7 @@
 //! step 8, K1–K4, K18, K19).
 //!
 //! The writes happen in that order, one at a time, in the background. A failed call is retried, and values
-//! that are already correct are not written. Unless this boot leads, the agent only removes its own pod from
+//! that are already correct are not written. An agent that does not lead only removes its own pod from
 //! `pgwrite` and reports problems in the status. Every slice carries an epoch, so that a former leader cannot
 //! overwrite its successor (S5).
 
@@ -60,7 +60,7 @@ pub(crate) struct RoutePublisher {
     written: WrittenInEpoch,
     failovers: FailoverObserver,
     stored_failover: StoredFailover,
-    /// The notes of each member for the status, including this member's.
+    /// What each member, including this one, reports about itself for the status.
     notes: BTreeMap<MemberName, MemberNotes>,
 }
 
@@ -165,8 +165,7 @@ impl RoutePublisher {
         common.unwrap_or(ha::Route::Unknown)
     }
 
-    /// Whether a slice of `pgwrite` points at this pod, whichever boot wrote it. `None` until the slices have
-    /// been read.
+    /// Whether a slice of `pgwrite` points at this pod, even if an earlier life wrote it. `None` if unknown.
     pub(crate) fn points_here(&self) -> Option<bool> {
         let each = self.write.slices().map(|(_, slice)| match slice {
             Lookup::Unknown => None,
@@ -214,8 +213,7 @@ impl RoutePublisher {
                 self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
-                    // The result does not matter, because `publish` below writes every IP family that is not
-                    // correct yet.
+                    // Ignore a failure: `publish` below writes every slice that is still wrong.
                     if let Some(seen) = seen.await {
                         let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
                     }
@@ -285,8 +283,8 @@ impl RoutePublisher {
             });
             return;
         }
-        // Carry over a failover that this agent did not observe, because server-side apply would otherwise
-        // remove it.
+        // If this agent has observed no failover, write the stored one again, because server-side apply would
+        // remove an omitted field.
         let last = match (self.failovers.last(), &self.stored_failover) {
             (Some(seen), _) => Some(seen.clone()),
             (None, StoredFailover::Read(before)) => before.clone(),

@@ -1,9 +1,9 @@
 //! Facts about the running PostgreSQL that only the agent knows, because no query shows them.
 //!
 //! `SHOW` does not prove which `synchronous_standby_names` are in effect (rule 7a), a reload reaches each
-//! process at a different time (P13), and no system view shows which boot of the upstream was checked. So an
-//! act stores "unknown" or the cautious value here *before* it changes something, and the new value once it
-//! is verified. Every start of PostgreSQL resets all facts.
+//! process at a different time (P13), and no system view shows which life of the leader a standby was told to
+//! follow. So an act stores "unknown" or the cautious value here *before* it changes something, and the new
+//! value once it is verified. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,8 +19,7 @@ pub(crate) struct ServerFacts {
     pub(crate) run: u64,
     /// The upstream in the configuration, as checked by the act that wrote it.
     pub(crate) upstream: Option<Upstream>,
-    /// The server is certain not to stream: it was started or sealed without an upstream, and has got none
-    /// since.
+    /// The server cannot be streaming: it has had no upstream since it was started or sealed.
     pub(crate) detached: bool,
     /// The end of the local WAL, as measured without an upstream.
     pub(crate) end: Option<Position>,
@@ -28,8 +27,8 @@ pub(crate) struct ServerFacts {
     pub(crate) rewound_wal_end: Option<Lsn>,
     /// Whether clients may connect. A primary sets this to `Open` before the first client can.
     pub(crate) gate: Gate,
-    /// This agent process has closed the gate in this run and not opened it since, so no client from before
-    /// can still be connecting. A file that an earlier agent process left closed does not prove that.
+    /// This agent process has closed the gate in this run and kept it closed, so no client can still be
+    /// logging in. Finding the gate closed by an earlier agent process does not prove that.
     pub(crate) closed_by_this_agent: bool,
     /// A shutdown was requested, so the last probe is out of date.
     pub(crate) stopping: bool,
@@ -45,7 +44,7 @@ pub(crate) struct ServerFacts {
     pub(crate) prepared: BTreeSet<Incarnation>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
-    /// The remaining members, once the slots and roles of all others have been dropped in this run.
+    /// The members that were kept by the last complete cleanup of slots and roles in this run.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
     /// The minimum values of this standby's parameters (P19).
     pub(crate) floors: BTreeMap<String, u64>,
@@ -93,8 +92,7 @@ impl SharedServerFacts {
         self.lock().clone()
     }
 
-    /// Takes the state of the gate from `pg_hba.conf`, when the agent has restarted while PostgreSQL kept
-    /// running.
+    /// Reads the gate's state from `pg_hba.conf`, for an agent that restarted while PostgreSQL kept running.
     pub(crate) fn adopt_running_server(&self, hba: &str) {
         let open = hba.lines().any(|line| line.trim() == "hostssl all all all scram-sha-256");
         self.update(|facts| facts.gate = if open { Gate::Open } else { Gate::Closed });
@@ -121,8 +119,7 @@ impl SharedServerFacts {
     }
 }
 
-/// Drop this when the stop has ended or was cancelled. The next probe then shows the real state of
-/// PostgreSQL.
+/// Drop this when the stop has ended or was cancelled, so that the probe reports the real state again.
 #[derive(Debug)]
 pub(crate) struct StoppingMark<'a>(&'a SharedServerFacts);
 

@@ -1,8 +1,8 @@
 //! Schedules the maintenance of the running PostgreSQL: new parameters and certificates, passwords, the
 //! peers' slots, requested restarts, and managed roles and databases.
 //!
-//! One task runs at a time, the most important first. More urgent acts preempt these tasks, and no task
-//! changes whether the server is a primary or a standby.
+//! One task runs at a time, the most important first. More urgent actions of the protocol preempt these
+//! tasks, and no task changes whether the server is a primary or a standby.
 
 use std::time::Duration;
 
@@ -24,13 +24,13 @@ const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// The run of PostgreSQL and the time. A new run maintains its slots at once, because they may retain WAL
-    /// that is no longer needed.
+    /// The `ServerFacts::run` and the time. After each start of PostgreSQL the task is due at once, because
+    /// the slots may retain WAL that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// The run of PostgreSQL and the time.
+    /// The `ServerFacts::run` and the time.
     checkpoint: Option<(u64, Instant)>,
 }
 
@@ -96,8 +96,7 @@ impl Upkeep {
     }
 }
 
-/// Returns the most important task that is due. `is_rewind_source` means that peers may rewind to this
-/// primary.
+/// Returns the most important due task. `is_rewind_source` means that peers may rewind to this primary.
 pub(crate) fn next_upkeep(
     context: &Context,
     view: &View,
@@ -111,7 +110,7 @@ pub(crate) fn next_upkeep(
         Postgres::Standby(standby) => standby.answers && standby.streaming && standby.upstream.is_some(),
         _ => false,
     };
-    // An inspection compares the server with its configuration, so that must have been loaded in this run.
+    // An inspection compares the server with its configuration, so it waits until `Configure` has run.
     let run = context.server_facts.get().run;
     let given = context.parameters.get().given.is_some_and(|given| given.run == run);
     let due = is_serving && given && now.since(times.inspected) >= INSPECT_INTERVAL;
@@ -124,8 +123,7 @@ pub(crate) fn next_upkeep(
     first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
 }
 
-/// Whether the record names this standby as the successor in a switchover. If so, the leader is about to
-/// stop.
+/// Whether the record names this standby as the successor in a switchover.
 pub(crate) fn is_named_successor(view: &View) -> bool {
     let RecordView::Known { record, .. } = &view.record else { return false };
     let named = record.handover.as_ref().and_then(|handover| handover.to.as_ref());
@@ -158,8 +156,7 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // After the agent alone has restarted, the upstream is unknown until the protocol decides
-            // `Follow` again.
+            // A restarted agent does not know the upstream until the protocol decides `Follow` again.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
@@ -175,8 +172,7 @@ fn urgent_upkeep(
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);
     }
-    // Restart one member at a time. Use the peers' announcements, because the operator's view lags behind
-    // them.
+    // Restart one member at a time. Check the peers' announcements, because the operator's view lags.
     let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)

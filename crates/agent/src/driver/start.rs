@@ -1,4 +1,4 @@
-//! Creates the driver: the API clients, the promise store, the record client, the watches and the probe.
+//! Sets up the agent's main loop: API clients, promise store, record client, watches and probe.
 //!
 //! The start fails if the promise cannot be read, because a member that does not know its seals must not take
 //! part in the protocol.

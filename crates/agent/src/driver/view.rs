@@ -1,7 +1,6 @@
 //! Gathers the view: everything that this agent knows, as the input of one decision.
 //!
-//! This never blocks, because other tasks have observed every part and it is only copied here. Values that
-//! were not observed stay unknown.
+//! This never blocks, because it only copies what other tasks have observed. The rest stays unknown.
 
 use std::time::Duration;
 

@@ -53,9 +53,8 @@ async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u6
     Some(space.free)
 }
 
-/// Whether less than a tenth is free, or less than `reserve`, the WAL that is written between two
-/// checkpoints. An existing warning stays until 25% more is free, because the WAL grows and shrinks all the
-/// time.
+/// Whether less than a tenth of the volume is free, or less than `reserve` (the WAL between two checkpoints).
+/// Once `warned`, the threshold is 25% higher, because the WAL grows and shrinks all the time.
 fn is_short(space: VolumeSpace, reserve: u64, warned: bool) -> bool {
     let least = (space.size / 10).max(reserve);
     space.free < if warned { least.saturating_add(least / 4) } else { least }
@@ -72,7 +71,6 @@ fn warning(space: VolumeSpace, usage: Option<VolumeUsage>) -> String {
     text + ". Raise spec.storage.size: PostgreSQL stops when its volume is full"
 }
 
-/// Displays a size in readable units.
 struct Bytes(u64);
 
 impl std::fmt::Display for Bytes {

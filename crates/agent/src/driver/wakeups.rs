@@ -51,8 +51,8 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any source has changed. A change of the Lease only requests a read of the record, unless
-    /// that version is already known.
+    /// Resolves when any input has changed. If the watch shows a new version of the Lease, also requests a
+    /// direct read, because the agent never takes the record from a watch.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}

@@ -13,8 +13,8 @@ use crate::driver::context::Context;
 const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Writes checkpoints until one is short or takes more than half as long as the previous one. In the second
-/// case, clients dirty pages about as fast as the disk writes them, so further checkpoints would not help.
+/// Repeats checkpoints until one is short. Gives up when one takes more than half as long as the previous
+/// one: clients then dirty pages about as fast as the disk writes them, so more would not help.
 pub(crate) async fn write_until_short(context: &Context) -> Result<(), CheckpointError> {
     let mut last = Duration::MAX;
     loop {

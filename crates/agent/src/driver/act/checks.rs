@@ -1,8 +1,6 @@
-//! Runs `spec.bootstrap.restore.checks`: SQL conditions that the restored database must meet before clients
-//! may connect.
+//! Runs `spec.bootstrap.restore.checks`: SQL conditions that restored data must meet before clients connect.
 //!
-//! The checks run during the first start, with the gate closed, as the owner of the application's database
-//! (`postgres::checks`).
+//! `postgres::checks` runs them during the first start, with the gate closed, as the database's owner.
 
 use std::time::Duration;
 

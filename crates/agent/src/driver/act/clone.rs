@@ -1,8 +1,8 @@
 //! Clones the leader's data onto an empty volume, or replaces a data directory that cannot follow the leader.
 //!
-//! A copy is installed only if it is complete and has the record's system identifier. If the volume has room
-//! for both, the old directory stays until then, so that this member can start it again if the leader is lost
-//! meanwhile. WAL that the leader may lack is set aside, never removed (§4 step 10).
+//! A copy is installed only if it is complete and has the record's system identifier. If the volume has room,
+//! the old directory stays until the copy is installed, so that this member can start from it if the leader
+//! is lost meanwhile. WAL that the leader may lack is set aside, never removed (§4 step 10).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,8 +21,7 @@ use crate::driver::context::Context;
 
 /// A clone fails after this long without progress. The whole copy may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// This timeout is long because the disk may still be flushing the copy, and a timeout would discard the
-/// copy.
+/// Long, because the disk may still be flushing the copy, and a timeout would discard the copy.
 pub(super) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// With this much of the volume free, the old directory and the new copy usually both fit.
@@ -45,8 +44,7 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     install_copy(context, &record, identifier).await
 }
 
-/// Replaces the data directory with a new clone. `diverged` means that the directory may hold WAL that the
-/// leader lacks.
+/// `diverged` means that the old directory may hold WAL that the leader lacks.
 pub(super) async fn replace_by_clone(
     context: &Context,
     from: &Upstream,
@@ -80,8 +78,8 @@ async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Resul
     Ok(record)
 }
 
-/// Removes the data directory before a new copy exists. Fails if commits depend on this directory, because
-/// too few members could be left for an election if the leader were lost during the clone (S6).
+/// Removes the data directory before a new copy exists. Refuses if an electorate counts on this directory: if
+/// the leader were lost during the clone, too few members might be left for an election (S6).
 async fn remove_before_clone(context: &Context, record: &Record, diverged: bool) -> anyhow::Result<()> {
     let (me, promise) = (context.member(), context.promise.get());
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
@@ -123,8 +121,7 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once. If another clone is needed, the backup may have been too old to catch up
-    // from.
+    // Prefer the backup only once: needing a second clone suggests that the backup was too old to catch up.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
@@ -147,8 +144,7 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     });
     copied.await?;
     if context.archiving.is_installed() {
-        // `pg_basebackup` marks every segment that it receives as archived, even if the leader has not
-        // archived it.
+        // `pg_basebackup` marks every received segment as archived, even if it is not in the archive yet.
         let data = context.layout.unfinished_data();
         tokio::task::spawn_blocking(move || archiver::remove_archived_marks(&data)).await??;
     }
@@ -182,8 +178,7 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
     promise.system_identifier = Some(identifier);
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // A copy takes hours, so a newer record may have been stored meanwhile. `keep` never replaces a newer
-    // one.
+    // A newer record may have been stored during the hours of copying. `keep` never replaces a newer one.
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
     promise.rewinding = false;

@@ -1,8 +1,8 @@
 //! Clones a member from a backup and the archived WAL instead of from the leader.
 //!
 //! This puts no load on the leader, runs in parallel, and also works when the leader's files cannot be read.
-//! Standbys have no `restore_command`, so all WAL is fetched beforehand (P17). The result looks like the data
-//! directory of a lagging standby.
+//! Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts (P17). The
+//! result looks like the data directory of a lagging standby.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
@@ -32,15 +32,14 @@ const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 pub(super) struct CloneSource {
     repository: PgBackRest,
     backup: BackupInfo,
-    /// Whether to try the backup before the leader: the database is large, and little was written since the
-    /// backup.
+    /// Whether to try the backup before the leader. True for a large database with little WAL to replay.
     pub(super) is_preferred: bool,
 }
 
 /// Finds the newest intact backup in the first repository that has a suitable one.
 pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstream) -> Option<CloneSource> {
-    // An election relies on the members of an electorate to have all WAL that they once acknowledged, and the
-    // archive may end earlier (I4).
+    // A member of an electorate must not clone from a backup: elections assume that it has all WAL that it
+    // once acknowledged, and the archive may lack the newest part (I4).
     let me = context.member();
     if record.electorates.iter().any(|electorate| electorate.leader == me || electorate.members.contains(&me))
     {
@@ -66,7 +65,7 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
         };
         let (size, wal) =
             (backup.info.size, written.0.saturating_sub(backup.lsn.start.parse::<Lsn>().ok()?.0));
-        // Replay may write as many bytes as the WAL contains, so the WAL counts twice.
+        // The WAL counts twice: once for its files, and once for the data that its replay may add.
         if size + 2 * wal <= room {
             let is_preferred = size >= wanted.clone_from_size().as_bytes()
                 && wal <= NEGLIGIBLE_WAL_BYTES.max(size / REPLAY_COST);
@@ -138,7 +137,7 @@ impl CloneSource {
         let size = controldata::read(&context.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
         let end = self.fetch_wal(context, from, record.timeline, size).await?;
         let begins = context.channel.heard().get(&from.member.name).and_then(|it| it.announcement.wal_begins);
-        // The last record may be incomplete, so the standby may need the last segment again.
+        // The last WAL record may be incomplete, so the standby may have to stream the last segment again.
         let needs = Lsn(end.0.saturating_sub(size.bytes()));
         ensure!(
             end >= self.backup.lsn.stop.parse()? && begins.is_some_and(|begins| begins <= needs),
@@ -183,8 +182,7 @@ impl CloneSource {
             // The first segment of a timeline also contains the parent timeline's WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Read the leader's position again, because it may have removed the WAL at its earlier position
-            // by now.
+            // Follow the leader's current position, because it may have removed older WAL by now.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

@@ -1,5 +1,4 @@
-//! Reconfigures the running server: parameters, certificates, and the WAL limits that follow from the
-//! volume's size.
+//! Reconfigures the running server: parameters, certificates, and WAL limits based on the volume's size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +40,7 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
         }
         other => other?,
     }
-    // PostgreSQL accepts connections, so a rewound directory has become consistent and no longer depends on
-    // the leader that it was rewound to.
+    // PostgreSQL accepts connections, so its data is consistent: any catch-up after a rewind is complete.
     context.promise.update(|promise| promise.catching_up = None).await?;
     // Query in a session that was opened after the reload.
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
@@ -69,8 +67,8 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
     Ok(())
 }
 
-/// Returns the minimum values of this member's parameters, such as `max_connections`. A primary has none. A
-/// standby needs at least the values in its control file, which decrease only after the primary's have (P19).
+/// Returns the minimum values of this member's parameters, such as `max_connections`. A primary has no
+/// minimums. A standby needs at least its primary's values, which it finds in its own control file (P19).
 pub(in crate::driver) async fn parameter_floors(
     context: &Context,
     is_standby: bool,

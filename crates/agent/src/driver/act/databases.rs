@@ -1,10 +1,9 @@
 //! Creates and drops the roles and databases of PostgresRole and PostgresDatabase resources on the leader,
 //! and reports the result for each.
 //!
-//! The operator renders these resources into one Secret, which is read only if the settings say that it
-//! exists. This task runs after the gate has opened and after all other maintenance, so that no client waits
-//! for it. It may be cancelled at any await, because the next attempt completes half-done work
-//! (`postgres::databases`).
+//! The operator renders these resources into one Secret, which is read only if the settings announce it. This
+//! task runs after the gate has opened and after all other maintenance, so that no client waits. It may be
+//! cancelled at any await, because the next attempt completes half-done work (`postgres::databases`).
 
 use std::time::Duration;
 
@@ -26,8 +25,7 @@ use crate::driver::managed_databases::WantedObject;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
-/// An attempt blocks all other maintenance, so after this long the remaining objects wait for the next
-/// attempt.
+/// An attempt blocks all other maintenance, so after this long it leaves the rest to the next attempt.
 const MAX_ATTEMPT_DURATION: Duration = Duration::from_secs(10);
 
 pub(in crate::driver) async fn apply_databases(context: &Context) -> anyhow::Result<()> {
@@ -84,7 +82,7 @@ async fn ensure_wanted_database(
     Ok(applied)
 }
 
-/// Opens a separate session and closes it right away, because the owner of this database is not trusted.
+/// Uses a separate, short-lived session, because the owner of this database is not trusted.
 async fn ensure_database_contents(
     context: &Context,
     database: &WantedDatabase,

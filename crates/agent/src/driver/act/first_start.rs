@@ -15,8 +15,7 @@ use crate::driver::context::Context;
 use crate::driver::init_attempt::InitAttempt;
 use crate::driver::parameters::ValidationExtent;
 
-/// Starts PostgreSQL with a closed gate, creates roles and the database, runs the user's SQL and checks, then
-/// stops it.
+/// Starts PostgreSQL with a closed gate, provisions it, runs the user's SQL and checks, and stops it.
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,

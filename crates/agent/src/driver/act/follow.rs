@@ -1,8 +1,8 @@
 //! Makes a standby stream from the leader that the record names.
 //!
-//! The standby must never follow an epoch below its own seal, and must acknowledge nothing before the promise
-//! names that epoch. It must never attach to a leader that has restarted since it was checked, so the
-//! leader's boot is checked again after attaching (I11).
+//! The standby must never follow an epoch below its own seal, and must store the leader's epoch in its
+//! promise before it acknowledges any WAL. It must not stream from a leader that has restarted since the
+//! decision to follow, so the leader's boot is checked again once the stream has started (I11).
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::promises::promise_to_follow;
 use crate::driver::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the stream. If it does not start, later decisions handle that.
+/// How long to wait for the stream. If it does not start, the main loop decides what to do.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// PostgreSQL is not queried during this time, so that it can start the stream first. Clients may be waiting
@@ -37,8 +37,7 @@ pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
             postgres::standby_mode::follow_upstream(&context.layout, &session, &settings, SQL_TIMEOUT)
                 .await?;
         }
-        // The standby rejects connections until it is consistent, and may need WAL from this upstream for
-        // that.
+        // This is no failure: the standby may need WAL from the new upstream before it accepts connections.
         Err(error) => {
             tracing::debug!(%error, "PostgreSQL rejects connections, so it is not asked whether it follows");
         }

@@ -2,7 +2,7 @@
 
 use ha::{Lsn, Position, Record, Timeline};
 
-/// Returns the last position that WAL on the timeline `mine` may share with the leader's. Returns `None` if
+/// Returns the last position up to which the timeline `mine` can match the leader's WAL. Returns `None` if
 /// `mine` is the leader's timeline or the history does not reach back far enough.
 pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
     let parent = |of: Timeline| -> Option<(Timeline, Lsn)> {

@@ -13,8 +13,8 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// accepts no connections while it handles that check.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
-/// Opens the gate of a primary. Fails unless the last known record still names this boot as leader, and the
-/// first transaction of the epoch is known.
+/// Opens the gate of a primary. Requires that the last known record names this life of this member as leader,
+/// and that the first transaction of the epoch is known.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
@@ -28,8 +28,8 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     ensure!(facts.fence_xid.is_some() && facts.first_record.is_some(), "the first transaction is not known");
     let settings = context.configuration(None, &facts.names, GateState::Open)?;
-    // The promise may not name this boot as leader yet, if a seal was interrupted or an older agent version
-    // wrote it (§2).
+    // Make sure that the promise names this life as leader. The entry can be missing if a seal was
+    // interrupted, or if an older agent version wrote the promise (§2).
     if context.promise.get().led.as_ref() != Some(leader) {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
@@ -39,8 +39,7 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     context.server_facts.update(|facts| facts.gate = Gate::Open);
     let opened = reload_with_open_gate(context, &settings).await;
     if opened.is_err() {
-        // The state of the gate is now uncertain. Report it as closed, so that the next decision opens it
-        // again.
+        // The gate may be open or closed. Report it as closed, so that the next decision opens it again.
         context.server_facts.update(|facts| facts.gate = Gate::Closed);
     }
     opened
@@ -52,8 +51,9 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // The gate counts as open only after this succeeds, so the task becomes due again if it is cancelled. A
-    // promotion closes the gate in any case.
+    // Clear this flag first, because clients may get in from here on. `facts.gate` changes only after
+    // success, so that a cancelled task is repeated. Until then it may be wrong, which is safe because a
+    // promotion closes the gate again.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);
@@ -73,8 +73,8 @@ pub(in crate::driver) async fn close_for_switchover(context: &Context) -> anyhow
     Ok(())
 }
 
-/// Dropped if closing the gate fails or is cancelled. The server's configuration is then unknown, so the
-/// guard requests a full rewrite of it.
+/// Requests a rewrite of the whole configuration when dropped. It is dropped only if closing the gate fails
+/// or is cancelled, which leaves the server's configuration unknown.
 struct ReconfigureOnDrop<'a>(&'a Context);
 
 impl Drop for ReconfigureOnDrop<'_> {
@@ -83,8 +83,7 @@ impl Drop for ReconfigureOnDrop<'_> {
     }
 }
 
-/// Reloads at once, because clients are waiting, and only then verifies that the postmaster has read the
-/// file.
+/// Reloads at once, because clients are waiting, and verifies the reload afterwards.
 async fn reload_with_open_gate(context: &Context, settings: &ServerSettings) -> anyhow::Result<()> {
     settings.write_hba(&context.layout).await?;
     context.postmaster.reload()?;

@@ -83,8 +83,7 @@ async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::
     Ok(())
 }
 
-/// Resolves when this attempt is no longer needed, so that a long script does not block the member's next
-/// act.
+/// Resolves when this attempt is no longer needed, so that the caller can abort a long script.
 pub(super) async fn wait_until_outdated(context: &Context, attempt: &InitAttempt) -> &'static str {
     let (mut record, mut files) = (context.record.subscribe(), context.cluster_config.subscribe());
     let is_initialised =

@@ -1,5 +1,4 @@
-//! Creates the first data directory of a cluster, and removes it again if another member initialized the
-//! cluster first.
+//! Creates the first data directory of a cluster, and removes it again if another member was faster.
 //!
 //! PostgreSQL starts on the directory once before the record names this member (`first_start.rs`,
 //! `init_sql.rs`). Mistakes in the spec therefore show while there is no data, and the next attempt starts
@@ -42,7 +41,7 @@ pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     }
     ensure_secrets(context)?;
     let (settings, binaries) = (context.settings()?, context.binaries()?);
-    // The original of a restored database has already run the init SQL.
+    // A restore skips the init SQL, because it has already run in the original cluster.
     let files: &[SqlFile] = if settings.restore.is_some() { &[] } else { &settings.init.sql };
     let sql = init_sql::read_files(context, files).await?;
     let attempt = InitAttempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret };
@@ -140,8 +139,8 @@ pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this directory is a spare restore on which no commit depends. Members that restore the same backup
-/// get the same system identifier, but only the leader's copy becomes the cluster.
+/// Whether this directory was restored from a backup and no commit depends on it. All members that restore
+/// the same backup get the same system identifier, but only the leader's copy is used.
 fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> bool {
     wanted.restore.is_some() && !record.electorates.iter().any(|electorate| electorate.members.contains(me))
 }

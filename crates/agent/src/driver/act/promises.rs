@@ -6,7 +6,7 @@ use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
 use super::record_checks::ensure_recorded_leader;
 use crate::driver::context::Context;
 
-/// Stores the won record in the promise and marks this boot as leader (§4 step 5, §2).
+/// Stores the record of a won election in the promise, and marks this life as leader (§4 step 5, §2).
 pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyhow::Result<()> {
     let record = record.clone();
     context
@@ -24,7 +24,7 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
 }
 
 /// Promises durably to acknowledge nothing of an epoch below `below`. `has_stopped_leading` means that this
-/// boot was the leader and has stopped PostgreSQL cleanly.
+/// life of the member was the leader and has stopped PostgreSQL cleanly.
 pub(super) async fn promise_seal(
     context: &Context,
     below: Epoch,
@@ -42,8 +42,8 @@ pub(super) async fn promise_seal(
     Ok(())
 }
 
-/// Checks that this upstream may be followed, and stores its epoch in the promise. The server must not stream
-/// before that.
+/// Checks that this upstream may be followed, and stores its epoch in the promise. Call this before the
+/// server starts to stream.
 pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();
@@ -66,8 +66,7 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // `record` may be an old version with the same leader, restored by a user. `keep` never replaces a newer
-    // one.
+    // A user may have restored an old version of the Lease. `keep` never replaces a newer record.
     promise.keep(record, me, boot);
 }
 

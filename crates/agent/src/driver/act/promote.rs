@@ -1,8 +1,9 @@
 //! Promotes a sealed standby behind a closed gate (§4 steps 6 and 7).
 //!
-//! The promotion starts only when all of these hold: a fresh read of the record allows it, the won record is
-//! durable, the gate is closed, `synchronous_standby_names` is in effect, and PostgreSQL can choose only the
-//! timeline in the record (I11). An interrupted promotion is never repeated under the same record (P24).
+//! The promotion starts only when all of these hold: a fresh read of the record allows it, the record is
+//! stored in the promise, the gate is closed, `synchronous_standby_names` is in effect, and PostgreSQL can
+//! choose only the timeline in the record (I11). An interrupted promotion is never repeated under the same
+//! record (P24).
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -44,7 +45,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // Use the record that the swap returned for now. It is read again just before the promotion.
+    // Start with the record as this member wrote it. It is read again just before the promotion.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;
@@ -57,8 +58,7 @@ pub(super) async fn promote(
     context.probe_now.notify_one();
     let closed = clock::now();
     plant_history(context, end, timeline).await?;
-    // Check this last, because a slow disk may delay the steps above and another member may have won
-    // meanwhile.
+    // Check this last, because another member may have won while a slow disk delayed the steps above.
     ensure_still_won(context, fence).await?;
     ensure!(context.server_facts.get().end == Some(end), "the end of the WAL has changed since the seal");
     let prepared = clock::now();
@@ -74,8 +74,8 @@ pub(super) async fn promote(
             super::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
-        // These queries ran during the promotion. Their results hold for the primary only if all WAL had been
-        // replayed. Otherwise later acts check again.
+        // `is_provisioned` and `find_prepared_members` ran during the promotion, so their results count only
+        // if all WAL had been replayed by then. Otherwise later acts repeat these checks.
         let (provisioned, prepared_members) = if replayed.unwrap_or(false) {
             (provisioned.unwrap_or_default(), prepared_members.unwrap_or_default())
         } else {
@@ -138,9 +138,9 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
 /// Starts the first checkpoint of a new timeline. Without it, no member could rewind to this primary before
 /// the next regular checkpoint, minutes later (P22).
 ///
-/// Call this only once clients are served, because its fsyncs compete with the WAL flushes that the gate
-/// waits for. The exception is an epoch that cannot be committed until other members have rewound. In all
-/// other cases, no member rewinds before the epoch is committed (I12).
+/// Call this only once clients are served, because the checkpoint's fsyncs slow down the WAL flushes that the
+/// gate waits for. Normally no member rewinds earlier anyway. The exception is an epoch that cannot be
+/// committed until other members have rewound: then call this at once (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {

@@ -1,8 +1,8 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! Writes behind the closed gate advance `first_record`, so the quorum flushes them before any client sees
-//! them (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later
-//! passwords.
+//! If these writes happen while the gate is closed, `first_record` moves past them. The gate opens only once
+//! a quorum has flushed that position, so clients see only replicated objects (I13). Objects that a user has
+//! dropped are not created again. [`super::passwords`] applies later password changes.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ pub(super) async fn provision(context: &Context) -> anyhow::Result<()> {
     let init = &context.settings()?.init;
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     ensure_member_group(&session).await?;
-    // Clients are waiting for the gate, and a preloaded library may refuse password statements. So skip these
-    // statements if the database already exists.
+    // Skip the password statements if the database already exists: clients are waiting for the gate, and a
+    // preloaded library may refuse such statements.
     if !is_provisioned(context, &session).await? {
         if !StoredPassword::read(&session, Account::Superuser).await?.was_applied() {
             apply(&session, Account::Superuser, &superuser.password).await?;

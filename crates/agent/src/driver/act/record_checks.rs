@@ -10,15 +10,15 @@ use crate::driver::context::Context;
 const READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads the record again and checks that the fence token is still valid: this boot leads, in the token's
-/// epoch and on its timeline. Later changes by this leader, such as another electorate, do not matter.
+/// Reads the record again and checks that the win which `fence` proves still holds: this life leads, in the
+/// same epoch and on the same timeline. Its own later changes, such as a new electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
     ensure_won(context, fence, &record)?;
     Ok(record)
 }
 
-/// Like [`ensure_still_won`], but without a read: uses the record that the won swap returned.
+/// Like [`ensure_still_won`], but without a read: uses the record as this member wrote it.
 pub(super) fn known_won_record(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = context.record.get().record().cloned().context("the record is not known")?;
     ensure_won(context, fence, &record)?;
@@ -46,7 +46,7 @@ fn ensure_won(context: &Context, fence: &FenceToken, record: &Record) -> anyhow:
     Ok(())
 }
 
-/// Reads the record from the API server. Retries, because an act that fails here has used up its fence token.
+/// Reads the record, with retries: an act that failed here would waste the election that it has won.
 async fn read_record(context: &Context) -> anyhow::Result<Record> {
     for _ in 0..READ_ATTEMPTS {
         if let Some(record) = context.record.read_now().await {
@@ -73,9 +73,9 @@ pub(super) async fn ensure_still_leads(
     Ok(record)
 }
 
-/// Checks that the leader's data may replace this member's. The record must still name the leader. The leader
-/// must announce that its control file shows its timeline, and that its epoch is either committed or cannot
-/// be committed until other members have rewound (I12, P22).
+/// Checks that the leader's data may replace this member's: the record must still name the leader, and the
+/// leader must announce `rewind_source`. It does so once its control file shows its timeline, and its epoch
+/// is committed or needs a rewound member in order to commit (I12, P22).
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let is_rewind_source = context

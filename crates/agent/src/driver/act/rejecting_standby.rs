@@ -1,8 +1,9 @@
 //! Seals and promotes a standby that rejects connections. SQL is not available, so this module uses files, a
 //! restart and a signal instead (P29).
 //!
-//! The end of the WAL must never be reported while the standby may still stream, and only a start without an
-//! upstream rules that out. Such a standby has no sessions to terminate before its promotion.
+//! The end of the WAL must never be reported while the standby may still stream. Without SQL, the only sure
+//! way to end the stream is a restart without an upstream. Unlike a normal promotion, this one has no client
+//! sessions to terminate first.
 
 use std::time::Duration;
 
@@ -29,8 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Seals this member below the epoch `below`. If the server may be streaming, restarts it without an
-/// upstream.
+/// Seals this member against epochs below `below`. A server that may be streaming is restarted first.
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {
     let detached = context.server_facts.get().detached;
     if !detached {
@@ -111,8 +111,7 @@ async fn promote_by_signal(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Verifies the timeline, the closed gate and `synchronous_standby_names` before any client is served, as
-/// after a start as primary.
+/// Verifies the timeline, the closed gate and `synchronous_standby_names` before any client is served.
 async fn verify_promotion(context: &Context, fence: &FenceToken, names: &Names) -> anyhow::Result<()> {
     let session = context.session().await?;
     let found = postgres::promote::written_timeline(&session).await?;

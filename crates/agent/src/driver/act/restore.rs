@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup in the history of the target's timeline. Tries one backup after another, because
-/// only pgBackRest can read that history before a backup is copied (B7).
+/// Copies the best backup from which the target's timeline can be reached. Only pgBackRest can tell that in
+/// advance, so backups are tried until it accepts one (B7).
 async fn copy_backup(
     context: &Context,
     source: &PgBackRest,
@@ -83,8 +83,8 @@ async fn copy_backup(
     }
 }
 
-/// Writes the end of the restore to the cluster's status. The field outlives this member, because no other
-/// field manager writes it.
+/// Writes where the restore ended to the cluster's status. A separate field manager owns the field, so later
+/// status updates do not remove it.
 async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEnd) {
     let last_commit = end.last_commit.as_ref().and_then(|time| time.parse().ok()).map(Time);
     let restored = Some(Restored { lsn: end.lsn.to_string(), last_commit });
@@ -99,8 +99,7 @@ async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEn
     }
 }
 
-/// If the target time is very recent, waits until the original cluster has had time to archive all WAL before
-/// it.
+/// If the target time is very recent, gives the original cluster time to archive the WAL up to it.
 async fn await_archive(restore: &Restore) {
     let target = restore.target.as_ref().and_then(|target| target.time.as_ref());
     let Some(target) = target.filter(|target| target.0 <= Timestamp::now()) else { return };
@@ -123,7 +122,7 @@ async fn open_source(
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {
         let source = open(context, repository, Some(cluster), "restore").await?;
-        // The credentials may allow only this directory, so its parent is listed only to explain a mistake.
+        // List the parent directory only if this one is empty, because the credentials may not allow it.
         if !source.list().await?.is_empty() {
             return Ok(source);
         }
@@ -139,8 +138,7 @@ async fn open_source(
     }
 }
 
-/// Waits while a member with a lower ordinal restores. One restore is enough, because the other members clone
-/// it.
+/// Waits while a member with a lower ordinal restores. Only one member restores, and the others clone it.
 async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
     let me = context.config.member();
     loop {
@@ -149,7 +147,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // A peer that has data has finished its restore and is about to write the record.
+            // Also wait for a peer that already has data: it has restored and is about to write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT

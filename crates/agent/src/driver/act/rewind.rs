@@ -1,7 +1,7 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! A rewind must not begin until the leader's control file shows the leader's timeline, and the leader's
-//! epoch is committed or cannot be committed without this member (I12, P22). A half-rewound directory must
+//! A rewind may begin only when the leader's control file shows the leader's timeline (P22). The leader's
+//! epoch must also be committed, unless that commit needs this member (I12). A half-rewound directory must
 //! always be marked durably, so that it is never started (§4 step 10).
 
 use std::sync::PoisonError;

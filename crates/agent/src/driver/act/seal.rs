@@ -18,8 +18,7 @@ use super::rejecting_standby;
 use crate::driver::context::Context;
 use crate::driver::stopped_server;
 
-/// If the stream does not stop within this time, such as during a replay conflict, PostgreSQL is restarted
-/// (P13).
+/// PostgreSQL is restarted if its stream does not stop within this time, as in a replay conflict (P13).
 const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long replay may stall during the search for the end of the WAL, such as on a record that drops a large
 /// table. After a timeout, the next decision tries again.
@@ -46,7 +45,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
         super::start::start_standby(context).await?;
     }
     context.server_facts.update(|facts| (facts.upstream, facts.detached) = (None, true));
-    // Storing the end reports it to the peers, so store it only after the promise is durable.
+    // The peers learn the end as soon as it is in `server_facts`, so wait until the promise is durable.
     let (promised, end) =
         tokio::join!(promise_seal(context, below, false), measure_end_of_log(context, &mut connection));
     promised?;
@@ -89,8 +88,8 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this boot was the leader and has stopped PostgreSQL cleanly. An unknown state counts as `false`,
-/// which is safe because a later boot then waits for its peers (§2).
+/// Whether this life was the leader and has stopped PostgreSQL cleanly. If in doubt, `false` is safe: it only
+/// makes the member's next life wait for its peers (§2).
 async fn has_stopped_leading(context: &Context) -> bool {
     let led = context.promise.get().led;
     led.is_some_and(|led| led.boot == context.postmaster.boot() && !led.stopped)

@@ -9,8 +9,8 @@ use postgres::replication::standbys::end_walsenders;
 
 use crate::driver::context::Context;
 
-/// Covers up to three reloads: for the placeholder, the verification and the real names. After a timeout, the
-/// act is simply repeated.
+/// Covers up to three reloads: to set a placeholder name that no standby has, to verify that commits wait,
+/// and to set the real names. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sets the names. They count as unknown until the change is verified.
@@ -23,9 +23,8 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
     apply_names(context, &from, names).await
 }
 
-/// Stores the record with these names on the volume before commits depend on them. A lost record is rebuilt
-/// from the members' copies, and no other member may have seen this version yet (§2, scenario
-/// `names-before-keeping`).
+/// Copies the record into the promise before commits depend on these names. A lost record is rebuilt from the
+/// members' copies, and the peers may still lack this version (§2, scenario `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());
     if let Some(record) = context.record.get().record().cloned() {
@@ -40,13 +39,13 @@ async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Res
     Ok(())
 }
 
-/// Verifies the names after a start as primary. They were in the configuration from the start, but commits
-/// wait for standbys only after the checkpointer has set a shared flag. So they are verified as after a
-/// change from an empty value.
+/// Verifies the names after a start as primary. Having them in the configuration is not enough: commits wait
+/// for standbys only after the checkpointer has set a flag in shared memory.
 pub(super) async fn verify_at_start(context: &Context, names: &Names) -> anyhow::Result<()> {
     let session = context.session().await?;
     apply_names(context, &Names::Unknown, names).await?;
-    // A primary that was stopped cleanly writes no WAL record of its own when it starts (I13).
+    // The gate opens only when a quorum has flushed a WAL record of this start. After a clean stop,
+    // PostgreSQL starts without writing one, so write it here (I13).
     let first = postgres::promote::write_first_record(&session).await?;
     let fence = postgres::promote::fence_xid(&session).await?;
     context.server_facts.update(|facts| {
@@ -61,8 +60,8 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     context.server_facts.update(|facts| facts.names = Names::Unknown);
     let settings = context.configuration(None, names, context.server_facts.get().gate_state())?;
     apply_standby_names(&context.layout, &session, &settings, from, RELOAD_TIMEOUT).await?;
-    // Each walsender reloads its own copy of the value at an unknown time. Restart them, because a new
-    // walsender starts with the current value (§6).
+    // Each walsender reloads its own copy of the value at an unknown time. Terminate the walsenders, because
+    // their replacements start with the current value (§6).
     end_walsenders(&session, None).await?;
     context.server_facts.update(|facts| facts.names = names.clone());
     Ok(())

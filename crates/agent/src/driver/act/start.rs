@@ -1,8 +1,8 @@
-//! Starts PostgreSQL: as a standby at any time, as a primary only with a valid fence token.
+//! Starts PostgreSQL: as a standby at any time, as a primary only with a fence token (proof of a won record).
 //!
-//! A half-rewound directory is never started, and planted history files are removed before a standby starts
-//! (P11). A start without `standby.signal` requires that a fresh read of the record names this boot, and that
-//! the control file shows the record's timeline (§4, "Every start as primary"; P24).
+//! A half-rewound directory is never started, and history files of an unfinished promotion are removed before
+//! a standby starts (P11). A start as primary requires that a fresh read of the record names this life, and
+//! that the control file shows the record's timeline (§4, "Every start as primary"; P24).
 
 use std::ffi::OsString;
 use std::sync::PoisonError;
@@ -27,8 +27,8 @@ use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterCommand, PostmasterState};
 
-/// A standby that rejects connections for this long counts as started. Waiting longer could block forever,
-/// because the standby may need WAL from its leader first, and gets an upstream only after the start (P29).
+/// A standby that rejects connections for this long counts as started. It may need its leader's WAL before it
+/// accepts any, but is told to follow only after the start, so waiting longer could deadlock (P29).
 const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery that
 /// makes progress has no time limit, but a stop or a seal preempts it.
@@ -62,14 +62,14 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Do not start without that leader. The server would never become consistent, and would not get an
-        // upstream later.
+        // Fail if that leader cannot be followed. Without its WAL the server would never become consistent,
+        // and an inconsistent server is never given an upstream later.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;
     }
-    // Writers that are still routed here must be rejected at login instead of getting an error for every
-    // write.
+    // If `pgwrite` may still point here, keep the gate closed. Writers are then rejected at login and
+    // reconnect, instead of getting an error for every write.
     let closed = context.route_drain.keeps_gate_closed(clock::now());
     let (gate, access) =
         if closed { (Gate::Closed, GateState::Closed) } else { (Gate::Open, GateState::Open) };
@@ -190,8 +190,7 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     }
 }
 
-/// Waits until a session can be opened, or until a standby has kept rejecting them. Fails if the server exits
-/// first.
+/// Waits for a session, or until a standby has rejected connections long enough. Fails if the server exits.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
     let (began, is_standby) = (clock::now(), context.layout.standby_signal().exists());
     let mut state = context.postmaster.watch_state();

@@ -4,10 +4,9 @@
 //! (P17). It sends the last WAL record to the standbys, and ends when every walsender has exited, or 200 ms
 //! after the shutdown checkpoint. If it stalls, it turns into an immediate stop.
 //!
-//! Until the shutdown checkpoint is durable, the walsender of a standby that could take over must not be
-//! terminated, because the standby needs the checkpoint record. A walsender that is stuck in a write may be
-//! terminated, because its standby reads nothing and it blocks the checkpoint
-//! (`crates/postgres/tests/servers/planned_stop.rs`).
+//! A standby that could take over needs the shutdown checkpoint record, so its walsender must keep running
+//! until that checkpoint is durable. A walsender whose standby reads nothing may be terminated, because it
+//! blocks the checkpoint (`crates/postgres/tests/servers/planned_stop.rs`).
 
 use std::time::Duration;
 
@@ -26,19 +25,17 @@ use crate::driver::process_handle::ProcessHandle;
 use crate::driver::stopped_server;
 use crate::postmaster::StopOutcome;
 
-/// How long a clean stop may go without progress, and how long the standbys get after the shutdown
-/// checkpoint. Most stops take 100 ms, but a stop that is still writing its checkpoint is not interrupted
-/// (P17).
+/// How long a clean stop may go without progress, and how long it waits for the standbys after the shutdown
+/// checkpoint. Most stops take 100 ms, but a checkpoint that makes progress has no time limit (P17).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a running archive command may take to end.
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a standby may take to flush the last record.
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the checkpointer may take to end. It writes the cumulative statistics last.
+/// How long the checkpointer may take to exit. It still has to write the cumulative statistics.
 const CHECKPOINTER_EXIT_TIMEOUT: Duration = Duration::from_millis(50);
-/// If the walsenders have not exited after this long, the agent starts to poll the control file for the
-/// shutdown checkpoint.
+/// If walsenders still run after this long, the agent polls the control file for the shutdown checkpoint.
 const SLOW_STOP_AFTER: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -85,9 +82,9 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // The standbys seal as soon as their streams end, which may be before the last process here has exited.
-    // The probe must report the stop by then. A leader that still seemed to serve would mistake the seals for
-    // a suspicion and raise its epoch, which would restart the switchover.
+    // Make the probe report the stop now, because the standbys seal as soon as their streams end. If this
+    // leader still seemed to be serving, it would read those seals as an attempt to replace it and raise its
+    // epoch, which would restart the switchover.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
@@ -122,7 +119,7 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
     }
     let written = flush_position(&session).await?;
     let since = clock::now();
-    // An unknown position is neither behind nor caught up (P14).
+    // A walsender without a position counts neither as stuck nor as keeping up (P14).
     let is_stuck =
         |sender: &WalsenderRow| sender.is_streaming() && sender.sent.is_some_and(|at| at < written);
     let keeps_up =
@@ -187,8 +184,7 @@ async fn wait_for_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Keeps terminating stuck walsenders until the checkpoint is written, but only if another standby can take
-/// over.
+/// Keeps terminating stuck walsenders, but only if another standby can take over. Never returns.
 async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     if !streams.iter().any(|stream| stream.can_take_over) {
         return std::future::pending().await;
@@ -201,8 +197,7 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Waits until the control file shows the shutdown checkpoint. Only then does the postmaster ask walsenders
-/// to finish.
+/// Waits for the shutdown checkpoint in the control file. Only then are the walsenders asked to finish.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {

@@ -1,10 +1,10 @@
 //! Chooses the leader that a rewound directory streams from when it starts. The directory is not consistent
 //! until it has that leader's WAL.
 //!
-//! The choice follows from the record and the leader's announcement. A leader on another timeline must never
-//! be chosen: its WAL may lack changes in this directory, and that cannot be checked before the directory is
-//! consistent (P12, I11). The tests also show that the member meanwhile announces nothing that an election or
-//! a commit could depend on (I2).
+//! The choice follows from the record and the leader's announcement. The leader must be on the timeline that
+//! the directory was rewound to. Another timeline may lack changes that the directory contains, and this
+//! cannot be checked until the directory is consistent (P12, I11). Until then the member announces no WAL
+//! position, so that no election or commit depends on it (I2).
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,6 @@ pub(super) fn recorded_leader(
     })
 }
 
-/// Ensures that the recorded leader is on the timeline that the directory was rewound to.
 pub(super) fn ensure_same_timeline(record: &Record, rewound_to: Timeline) -> anyhow::Result<()> {
     ensure!(
         record.timeline == rewound_to,

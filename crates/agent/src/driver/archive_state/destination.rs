@@ -13,8 +13,7 @@ pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 /// Shared by the task that pushes WAL to a repository and the task that makes its backups.
 pub(crate) struct Destination {
     pub(crate) repository: Repository,
-    /// Whether the repository accepts WAL, without which no backup is complete. `None` during the first
-    /// attempt.
+    /// Whether the repository accepts WAL, which every backup needs. `None` during the first attempt.
     pub(crate) connected: watch::Sender<Option<bool>>,
     /// Notified when PostgreSQL has finished a WAL file.
     pub(crate) wal_ready: Notify,
@@ -28,8 +27,7 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct DestinationState {
     pub(crate) status: RepositoryStatus,
-    /// Files that were pushed to this repository or skipped, and that PostgreSQL has not marked as archived
-    /// yet.
+    /// Files that this repository has received or does not need, until PostgreSQL marks them as archived.
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,

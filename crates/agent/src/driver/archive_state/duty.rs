@@ -30,9 +30,9 @@ pub(in crate::driver) enum Verdict {
 
 /// Decides what to do with a file, from its name alone.
 pub(in crate::driver) fn verdict_for(duty: &Duty, file: &str) -> Verdict {
-    // A `.partial` file is the last, incomplete segment of a timeline, and the next timeline begins with a
-    // copy of it. Two members may have different versions, and the archive would refuse the second one
-    // forever (B4).
+    // Never archive a `.partial` file, the incomplete last segment of a timeline. The next timeline begins
+    // with a copy of it. Its content may also differ between members, and the archive would refuse a second
+    // version forever (B4).
     if file.ends_with(".partial") {
         return Verdict::Done;
     }

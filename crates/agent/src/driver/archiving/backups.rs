@@ -120,8 +120,8 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// Runs one backup. After a success, the status shows it as running until the next step lists it, so that its
-/// request never appears as pending again.
+/// Runs one backup. After a success, the status keeps showing it as running until the next step finds it in
+/// the repository. Otherwise its request would briefly appear as pending again.
 async fn back_up(
     context: &Context,
     destination: &Destination,
@@ -150,8 +150,7 @@ async fn back_up(
     Ok(())
 }
 
-/// Backs up from a standby if the spec prefers that. Falls back to the leader, because any backup is better
-/// than none.
+/// Backs up from a standby if the spec prefers that, and falls back to the leader.
 async fn copy_files(context: &Context, destination: &Destination, due: &DueBackup) -> anyhow::Result<()> {
     let earlier = destination.state().status.backups.clone().unwrap_or_default();
     if let Some(member) = standby::choose_standby(context, &earlier) {

@@ -1,8 +1,8 @@
 //! Archives the last WAL of a leader that stops without a successor.
 //!
-//! A successor would archive it. But a cluster that is stopped or deleted has none, and a restore would lack
-//! the writes of its last minute. PostgreSQL finishes its last segment in a clean stop, so the push follows
-//! the stop.
+//! Normally the successor archives that WAL. A cluster that is stopped or deleted has no successor, so a
+//! restore would lack its last minute of writes. The push comes after the stop, because PostgreSQL finishes
+//! its last segment during a clean stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,7 @@ use crate::driver::archive_state::duty::Duty;
 use crate::driver::context::Context;
 use crate::driver::peer_presence::is_present;
 
-/// How long the push may delay the end of the pod. In a single-member cluster, clients wait for the restart
-/// meanwhile (B5).
+/// How long the push may delay the end of the pod. Clients of a single-member cluster wait meanwhile (B5).
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(in crate::driver) struct FinalPush {

@@ -1,7 +1,7 @@
 //! Remembers that an archive lacks WAL until a later backup is complete (B5).
 //!
 //! A repository reports only its first and last segment, so a gap is invisible there once a later segment is
-//! archived. The leader therefore stores the gap on its volume before that, and reports it to its peers.
+//! archived. So the leader stores the gap on its volume before it archives more, and tells its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,7 @@ pub(super) async fn load(context: &Context) {
     }
 }
 
-/// Stores the gaps that a standby learns from the leader, because the standby may lead after all members have
-/// restarted.
+/// Stores the gaps that a standby learns from the leader, in case it leads after all members have restarted.
 pub(super) async fn keep_stored(context: Arc<Context>) {
     let mut stored = context.archiving.gaps().clone();
     loop {
@@ -44,8 +43,8 @@ pub(super) async fn keep_stored(context: Arc<Context>) {
     }
 }
 
-/// Whether a former leader completed this backup after the point at which `history` left its timeline. The
-/// surviving WAL cannot be replayed on it, so another backup is needed, as after a gap (B7).
+/// Whether this backup ends on WAL that a failover has discarded, so that the current WAL cannot be replayed
+/// on it. A new backup is then needed, as after a gap (B7).
 pub(in crate::driver) fn is_abandoned(backup: &BackupInfo, history: &History, size: SegmentSize) -> bool {
     let last = backup.archive.stop.as_deref().and_then(|name| size.parse_file_name(name));
     let Some(((timeline, _), end)) = last.zip(backup.lsn.stop.parse::<Lsn>().ok()) else { return false };
@@ -68,8 +67,7 @@ pub(super) fn forget_if_closed(context: &Context, destination: &Destination, inf
     gaps.contains_key(destination.name())
 }
 
-/// Returns the name of the segment before `next`, if that segment is missing because the archive ends with
-/// `last`.
+/// If segments are missing between the archive's `last` segment and `next`, names the last missing one.
 pub(super) fn missing_before(next: &str, last: &str, size: SegmentSize) -> Option<String> {
     let ((timeline, next), (_, last)) = size.parse_file_name(next).zip(size.parse_file_name(last))?;
     (next > last + 1).then(|| size.file_name(timeline, Lsn((next - 1) * size.bytes())))
@@ -79,8 +77,7 @@ fn is_closed(gap: &ArchiveGap, info: &Info) -> bool {
     info.backup.iter().any(|backup| backup.archive.start.as_ref() > Some(&gap.last_segment))
 }
 
-/// Keeps the later of two gaps, because a backup that closes it closes both. Returns whether `gap` is the
-/// later one.
+/// Keeps only the later gap, because a backup that closes it closes both. Returns whether `gap` was kept.
 fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     let is_later = gaps.get(repository).is_none_or(|known| known.last_segment < gap.last_segment);
     if is_later {
@@ -89,8 +86,7 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Returns whether the gaps were stored. A failure is only logged, because dropping WAL must also work on a
-/// full volume.
+/// Returns whether it succeeded. A failure is only logged, because dropping WAL must work on a full volume.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

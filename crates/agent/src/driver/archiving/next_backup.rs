@@ -1,7 +1,7 @@
 //! Decides which backup is due now, and when the next one will be.
 //!
-//! Only the repository's list of backups counts. A backup that another leader made is not repeated, and a
-//! missed schedule is caught up once.
+//! The decision uses only the repository's list of backups. So a backup that another leader made is not
+//! repeated, and one backup makes up for any number of missed ones.
 
 use api::backups::BackupRequest;
 use api::cron::Cron;
@@ -19,9 +19,8 @@ pub(super) struct DueBackup {
     pub(super) request: Option<String>,
 }
 
-/// Returns the backup that is due now: the first one, one after a gap in the archive, or a scheduled or
-/// requested one. If several are due, the largest kind covers the others. `requests` must contain only open
-/// requests.
+/// Returns the backup that is due now: the very first, one after a gap in the archive, a scheduled or a
+/// requested one. If several are due, only the largest kind is made. `requests` must all be open.
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,

@@ -30,8 +30,8 @@ pub(super) async fn open_own(
     configure(context, repository, &subdirectory, standby).await
 }
 
-/// Opens the directory of `cluster` in a repository, or the parent directory of all clusters for `None`. The
-/// configuration is written into `subdirectory`.
+/// Opens the directory of `cluster` in a repository, or the parent directory of all clusters for `None`.
+/// pgBackRest's configuration is written into the local `subdirectory`.
 pub(in crate::driver) async fn open(
     context: &Context,
     repository: &Repository,
@@ -133,8 +133,8 @@ fn with_credentials(
     })
 }
 
-/// The path contains the cluster's UID, because a restored or cloned cluster has the same system identifier
-/// as its original (B1).
+/// The path contains the cluster's UID. The system identifier would not be unique, because a restored or
+/// cloned cluster shares it with its original (B1).
 fn path(prefix: Option<&str>, cluster: Option<&str>) -> String {
     let path = Path::new("/").join(prefix.unwrap_or_default());
     cluster.map_or(path.clone(), |cluster| path.join(cluster)).display().to_string()

@@ -1,7 +1,6 @@
-//! Answers PostgreSQL's `archive_command`, which asks the agent to archive one file at a time
-//! (`crate::archive_command`).
+//! Answers PostgreSQL's `archive_command` (`crate::archive_command`), which asks for one file at a time.
 //!
-//! A request is abandoned when its connection closes, because that means that PostgreSQL is about to stop.
+//! A closed connection means that PostgreSQL is about to stop, so its request is abandoned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,8 +112,8 @@ async fn wait_until_removable(context: &Context, file: &str) {
     }
 }
 
-/// Whether unarchived segments exceed their share of the volume, which equals the share for absent standbys.
-/// An archive that still `advances` gets 50% more, so that it can catch up after a burst of writes (B5).
+/// Whether unarchived segments exceed their limit, which is the same as for WAL kept for absent standbys. An
+/// archive that still `advances` gets 50% more, so that it can catch up after a burst of writes (B5).
 async fn is_backlog_too_large(context: &Context, advances: bool) -> bool {
     let (Some(retention), Some(size)) = (context.retention(), context.known_segment_size.get().copied())
     else {

@@ -26,8 +26,7 @@ fn prefers_standby(config: &ClusterConfig) -> bool {
     config.settings.as_ref().and_then(|it| it.backup.as_ref()).is_some_and(api::Backup::prefers_standby)
 }
 
-/// Runs the pgBackRest server while the spec asks for it, and restarts it when a certificate changes. Never
-/// returns.
+/// Runs the pgBackRest server while the spec asks for it, and restarts it when a certificate changes.
 pub(super) async fn keep_serving(context: Arc<Context>) {
     let mut config = context.cluster_config.subscribe();
     while config.wait_for(|it| prefers_standby(it) && it.acknowledgement.is_some()).await.is_ok() {

@@ -51,7 +51,7 @@ pub(super) async fn keep_pushing(context: Arc<Context>, destination: Arc<Destina
     }
 }
 
-/// Pushes the files that wait for the archive, and returns at the first failure.
+/// Pushes the files that wait for the archive. Stops at the first failure.
 pub(super) async fn push_once(
     context: &Context,
     destination: &Destination,
@@ -105,8 +105,8 @@ impl<'a> Pusher<'a> {
         let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
-        // PostgreSQL offers a history file only once. A repository that is added later cannot be restored
-        // without it.
+        // Push the history file on every connect. PostgreSQL offers it only once, so a repository that is
+        // added later would lack it, and could not be restored.
         let history = self.context.layout.wal().join(timeline_history::file_name(self.timeline));
         if tokio::fs::try_exists(&history).await? {
             repository.push(&history).await?;
@@ -124,8 +124,7 @@ impl<'a> Pusher<'a> {
         }
         let earlier = size.parse_file_name(file).filter(|(timeline, _)| *timeline < self.timeline);
         let Some((timeline, number)) = earlier else { return Ok(true) };
-        // The segment in which an earlier timeline ends differs from member to member, like a `.partial` file
-        // (B4).
+        // Skip an earlier timeline's last segment: like a `.partial` file, it differs between members (B4).
         let fork = History::load(&layout.wal(), self.timeline)?.and_then(|history| history.fork_of(timeline));
         Ok(fork.is_none_or(|fork| size.segment(fork) != number))
     }
@@ -139,7 +138,7 @@ impl<'a> Pusher<'a> {
         let (path, is_segment) = (context.layout.wal().join(file), size.parse_file_name(file).is_some());
         let written = Timestamp::try_from(tokio::fs::metadata(&path).await?.modified()?)?;
         match repository.push(&path).await {
-            // No later attempt would succeed, and WAL must not pile up behind this file (B4).
+            // The archive has other content under this name. Retries would fail and pile up WAL (B4).
             Err(Error::Differs { .. }) if is_segment => {
                 gaps::record(context, destination, file, GapCause::Differs).await;
             }

@@ -1,5 +1,4 @@
-//! Checks the certificates in the cluster's Secrets and installs them for PostgreSQL and the peer channel
-//! (K10).
+//! Checks the certificates in the cluster's Secrets, and installs them for PostgreSQL and the agent (K10).
 //!
 //! A new certificate is used only if it matches its key. A key is written only with mode 0600, and never to
 //! the data volume, whose backups and snapshots others can read.
@@ -77,7 +76,6 @@ impl ClusterConfig {
 }
 
 impl ClusterConfigWatch {
-    /// The paths of the server's TLS files.
     pub(crate) fn server_tls(&self) -> ServerTls {
         let directory = self.places.memory.join("server");
         ServerTls {
@@ -110,8 +108,7 @@ impl ClusterConfigWatch {
     pub(super) async fn load_certificate_copies(&self, channel: &Channel) {
         for kind in CertificateKind::ALL {
             let copy = self.places.identity_path(kind);
-            // Earlier versions kept certificates on the data volume. Such a copy is used once more, then
-            // removed.
+            // An older agent may have left a copy on the data volume. Move it to the memory volume.
             let former = self.places.kept_path(&format!("{}.json", kind.name()));
             let text = match tokio::fs::read(&copy).await {
                 Ok(text) => text,

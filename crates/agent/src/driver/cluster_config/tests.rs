@@ -1,5 +1,4 @@
-//! Tests that the agent starts, without the API server, from the files that released versions left on a
-//! volume.
+//! Tests that the agent starts without the API server, from files that released versions left on a volume.
 
 use std::net::Ipv4Addr;
 

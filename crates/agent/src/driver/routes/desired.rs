@@ -44,7 +44,7 @@ pub(super) fn desired_routes(wanted: &MemberSettings, cluster: &str, namespace: 
     DesiredRoutes { write: route(&wanted.services.write), read: route(&wanted.services.read), families }
 }
 
-/// This boot leads with an open gate, and `pgwrite` already points here.
+/// This member as the leader, once its gate is open and `pgwrite` points to it.
 pub(super) struct ServingLeader<'a> {
     pub(super) record: &'a Record,
     pub(super) primary: &'a Primary,
@@ -66,7 +66,7 @@ fn names_this_boot(record: &Record, view: &View) -> bool {
     })
 }
 
-/// Returns the epoch that this boot leads or is about to lead, if `pgwrite` does not show it yet.
+/// Returns the epoch that this life leads or is about to lead, if `pgwrite` does not show it yet.
 pub(super) fn epoch_to_publish(view: &View) -> Option<Epoch> {
     let RecordView::Known { record, .. } = &view.record else { return None };
     (names_this_boot(record, view) && view.route != ha::Route::Here { epoch: record.epoch })

@@ -1,5 +1,4 @@
-//! Writes the members' problems and refused parameters to the cluster's status while there is no leader
-//! (K19).
+//! Writes the members' problems and refused parameters to the status while there is no leader (K19).
 //!
 //! The present member with the lowest name writes for all. It changes only the problems, and keeps the rest
 //! of the last leader's status.

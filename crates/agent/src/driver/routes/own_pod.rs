@@ -18,7 +18,7 @@ pub(super) struct PodIdentity {
 }
 
 impl PodIdentity {
-    /// The IP families of the Services in which this pod has an address.
+    /// The IP families that the Services use and in which this pod has an address.
     pub(super) fn families(&self, services: &ServiceSettings) -> Vec<IpFamily> {
         let own = self.addresses.iter().map(IpFamily::of);
         own.filter(|family| services.families.iter().any(|name| name == family.as_str())).collect()

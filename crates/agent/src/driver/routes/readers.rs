@@ -12,8 +12,7 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be stable before it is written, and how long the watch may lag behind a
-/// write.
+/// How long a set of readers must be stable before it is written. It also covers the lag of the watch.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -17,8 +17,7 @@ use crate::peers::MemberNotes;
 /// The limit in the resource's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
 
-/// After this much silence, a member's agent is reported as not heard. A restart of the agent takes less
-/// time.
+/// After this much silence, a member's agent is reported as not heard. An agent restart takes less time.
 const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 
 /// Builds the status that a leader writes. It contains no WAL position, lag or age, so that it is not

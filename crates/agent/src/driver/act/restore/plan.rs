@@ -16,8 +16,7 @@ pub(super) struct RestorePlan {
     /// stops at the first missing history file, and the agents' timeline numbers can have gaps (B2).
     pub(super) timeline: u32,
     target: RestoreTarget,
-    /// File name of the last archived segment. `None` if the restore follows an older timeline than the
-    /// newest.
+    /// File name of the last archived segment. `None` unless the restore follows the newest timeline.
     last_segment: Option<String>,
 }
 
@@ -81,8 +80,8 @@ impl RestorePlan {
             return Ok(());
         }
         let last = self.last_segment.as_deref().and_then(|name| size.parse_file_name(name));
-        // PostgreSQL treats a segment that it cannot fetch as the end of the WAL. After a segment switch,
-        // that end is the first byte of the missing segment.
+        // PostgreSQL treats a segment that it cannot fetch as the end of the WAL, so check that the recovery
+        // got into the last segment. An end at its first byte means that none of it was read.
         if let Some((_, last)) = last
             && end.0 <= last * size.bytes()
         {
@@ -117,14 +116,13 @@ fn choose_backup<'a>(
     }
     // A backup with damaged pages would fail the checksum verification, so it is the last choice.
     let (damaged, intact): (Vec<_>, Vec<_>) = info.backup.iter().rev().partition(|it| it.error == Some(true));
-    // Skip backups of later timelines. Segment names begin with the timeline, so comparing the text is
-    // enough.
+    // Skip backups of later timelines. Segment names begin with the timeline, so they sort by it.
     let next_timeline = format!("{:08X}", timeline.saturating_add(1));
     let is_reachable =
         |backup: &&BackupInfo| backup.archive.start.as_ref().is_none_or(|first| *first < next_timeline);
     let mut latest_first = intact.into_iter().chain(damaged).filter(is_reachable);
     if let Some(time) = &target.time {
-        // A backup is consistent only after its end, which is rounded down to the second.
+        // A backup is consistent only after its end, and `stop` is rounded down to the second, hence the `<`.
         let chosen = latest_first.find(|backup| backup.timestamp.stop < time.0.as_second());
         let earliest = Timestamp::from_second(first.timestamp.stop.saturating_add(1))?;
         return chosen

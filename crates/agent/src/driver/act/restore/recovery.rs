@@ -32,8 +32,7 @@ const VERIFICATION_FAILED: &str = "the restored data does not pass its verificat
 #[derive(Debug)]
 pub(super) struct RecoveryEnd {
     pub(super) lsn: Lsn,
-    /// Time of the last commit, such as `2026-12-24T15:30:00Z`. `None` if there was no commit after the
-    /// backup.
+    /// Time of the last commit, such as `2026-12-24T15:30:00Z`. `None` if none followed the backup.
     pub(super) last_commit: Option<String>,
 }
 
@@ -113,11 +112,10 @@ async fn replay(
         // `on` instead of `always`: replayed WAL is already archived, but the history file of the new
         // timeline must be kept for the new archive.
         "archive_mode=on".to_owned(),
-        // `start_errors` reports why a server exited only if it never accepted connections. This also allows
-        // parameters that are lower than the original's.
+        // Accept no connections during replay, because `start_errors` has the cause of an exit only for a
+        // server that never accepted any. This also allows lower parameters than the original cluster had.
         "hot_standby=off".to_owned(),
-        // Otherwise subscriptions would consume the changes meant for the original, and extensions would run
-        // jobs.
+        // Without workers, subscriptions cannot consume the original's changes, and extensions run no jobs.
         "max_worker_processes=0".to_owned(),
         // The log is searched for the English text of `TARGET_NOT_FOUND`.
         "lc_messages=C".to_owned(),
@@ -138,8 +136,7 @@ async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<St
         }
         if let Ok(session) = Session::open(&context.layout, Duration::from_secs(5)).await {
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
-            // The subscriptions use the same slots as the original cluster, which would miss the changes
-            // consumed here.
+            // Restored subscriptions use the original cluster's slots, and would take changes away from it.
             let disable = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled";
             session.batch("disable subscriptions", disable).await?;
             let sql = "SELECT to_char(pg_last_xact_replay_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
