@@ -1,6 +1,6 @@
-//! Counts the agent's requests to the API server, and notes when the API server refuses this pod's token,
-//! which may mean that the pod was deleted (K11). Each successful write is also reported as a step, after
-//! which the crash tests can kill the agent.
+//! Counts the agent's requests to the API server. Notes when the API server refuses this pod's token, which
+//! may mean that the pod was deleted (K11). Reports each successful write to the crash tests, so that they
+//! can kill the agent right after it.
 //!
 //! [`kubernetes::client`] renews refused credentials.
 
@@ -42,7 +42,6 @@ fn verb(word: &str) -> Verb {
     }
 }
 
-/// Maps a resource to its kind, for the resources that an agent uses.
 fn kind(resource: &str) -> &'static str {
     match resource {
         "leases" => "Lease",

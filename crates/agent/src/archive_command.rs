@@ -1,8 +1,8 @@
 //! PostgreSQL's `archive_command`: asks the agent beside it to archive one file, and waits for the answer.
 //!
-//! Only the agent knows who the leader is and which files are archived. The command waits through an outage
-//! of the backup store, because each failure would add lines to PostgreSQL's log. The agent ends this program
-//! before it stops PostgreSQL (`postgres::archiver`).
+//! Only the agent knows who the leader is and which files are archived. During an outage of the backup store
+//! the command waits instead of failing, because each failure would add lines to PostgreSQL's log. The agent
+//! ends this program before it stops PostgreSQL (`postgres::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

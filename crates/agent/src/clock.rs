@@ -1,7 +1,6 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants of different machines are never compared. Every deadline counts from *before* the request was
-//! sent.
+//! Instants of different machines are never compared. A deadline counts from *before* its request was sent.
 
 use std::time::Duration;
 

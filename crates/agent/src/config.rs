@@ -95,7 +95,7 @@ impl AgentConfig {
         MemberName(self.pod_name.clone())
     }
 
-    /// The host name of a member of this cluster, which its certificates carry (K5).
+    /// The host name of a member of this cluster. The member's certificates are valid for this name (K5).
     pub fn host_of(&self, member: &MemberName) -> String {
         api::names::member_host(&self.cluster, &self.namespace, &member.0)
     }
@@ -122,9 +122,8 @@ pub struct SupervisorConfig {
 }
 
 impl SupervisorConfig {
-    /// Returns two delays: from SIGTERM to the fast stop, if the agent has not finished by then, and from the
-    /// fast stop to SIGKILL. Their sum stays below the grace period, after which the kubelet would kill the
-    /// supervisor itself.
+    /// Returns how long the agent may take after SIGTERM before the fast stop, and how long the fast stop may
+    /// take before SIGKILL. The sum is below the grace period, after which the kubelet kills the supervisor.
     pub fn termination_delays(&self) -> (Duration, Duration) {
         let grace = Duration::from_secs(self.grace_seconds);
         let margin = (grace / 2).min(Duration::from_secs(30));

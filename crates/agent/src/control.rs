@@ -1,9 +1,8 @@
 //! The messages between supervisor and agent: one JSON object in each packet of a `SOCK_SEQPACKET` pair.
 //!
-//! The agent's end of the pair is its standard input, so no descriptor has to be passed by number. The
-//! supervisor reports facts ([`ToAgent`]), because only the supervisor knows which processes run. The agent
-//! sends requests ([`ToSupervisor`]). The first packet tells a restarted agent the current state
-//! ([`ToAgent::Hello`]).
+//! The agent's end of the pair is its standard input, so no descriptor has to be passed by number. The agent
+//! sends requests ([`ToSupervisor`]). The supervisor reports facts ([`ToAgent`]), because only it knows which
+//! processes run. Its first packet, [`ToAgent::Hello`], tells a restarted agent the current state.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,15 +18,14 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest packet that either side sends or accepts, in bytes.
 pub const MAX_PACKET: usize = 64 * 1024;
 
-/// The command that starts PostgreSQL. It has no environment, because a container's variables may not fit
-/// into a packet. The supervisor derives the environment from its own
-/// ([`postgres::environment::server_environment`]).
+/// The command that starts PostgreSQL. Environment variables may not fit into a packet, so the supervisor
+/// derives them from its own ([`postgres::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PostmasterCommand {
     pub program: PathBuf,
     pub args: Vec<String>,
-    /// PGDATA. Every PostgreSQL process has this working directory, which identifies leftover processes.
+    /// PGDATA. The supervisor recognizes leftover PostgreSQL processes by this working directory.
     pub cwd: PathBuf,
 }
 
@@ -65,8 +63,7 @@ pub enum ToSupervisor {
     Heartbeat {
         /// Counts from 1 in each agent process.
         seq: u64,
-        /// The send time on the shared boot-time clock, so that a heartbeat that is read late does not look
-        /// newer.
+        /// When the heartbeat was sent, on the shared boot-time clock. Reading it late cannot make it newer.
         at: Instant,
     },
     /// Start PostgreSQL. The answer is `Started` or `Refused`.
@@ -78,8 +75,8 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// The start of this agent's lease: the time just before it sent the renewal. The supervisor keeps it for
-    /// a restarted agent, whose PostgreSQL may still be primary under this lease.
+    /// The start of the leader's lease: the time just before the agent sent the last renewal. The supervisor
+    /// passes it to a restarted agent, because PostgreSQL may still be primary under this lease.
     LeaseFrom {
         /// A time on the boot-time clock, which all agent processes share.
         at: Instant,
@@ -94,7 +91,7 @@ pub enum ToAgent {
     /// The first packet that each agent process receives.
     #[serde(rename_all = "camelCase")]
     Hello {
-        /// A random number that the supervisor draws at each of its starts (K3).
+        /// The random number that identifies this life of the member (K3).
         boot: Boot,
         /// Whether the supervisor holds the volume's lock.
         holds_lock: bool,

@@ -1,7 +1,7 @@
 //! The init container: copies the agent into the pod and writes a passwd file for the pod's user.
 //!
-//! The container's image has no shell and no `cp`. initdb and libpq need a passwd entry for whichever UID the
-//! pod got (P26).
+//! The agent copies itself, because its image has no shell and no `cp`. initdb and libpq need a passwd entry
+//! for whichever UID the pod runs as (P26).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,12 +1,11 @@
 //! The channel between agents: every member announces its whole state to every peer, over mutual TLS
 //! (§4 step 1, K10).
 //!
-//! A client that proves membership may instead ask one question ([`wire::Question`]). The channel makes no
-//! protocol decisions, but gives three guarantees, which `tests/peers.rs` checks:
+//! Instead of announcing, a client with a peer certificate may ask one question ([`wire::Question`]). The
+//! channel makes no protocol decisions, but gives three guarantees, which `tests/peers.rs` checks:
 //! - It accepts announcements only from clients that prove membership of the cluster.
 //! - It never reports an older announcement after a newer one from the same supervisor process (boot).
-//! - A slow or dead peer never delays another. Each has its own connection and task, and every wait has a
-//!   timeout.
+//! - A slow or dead peer never delays another: each has its own connection and task, and all waits time out.
 
 mod incoming;
 mod lost_record_answer;
@@ -43,8 +42,8 @@ pub struct ChannelOptions {
     pub namespace: String,
     /// The port on which the peers listen.
     pub port: u16,
-    /// The port of the peers' supervisors. A peer counts as dead only if this port refuses connections, too,
-    /// because a supervisor restarts a crashed agent immediately.
+    /// The port of the peers' supervisors. A peer counts as dead only if both its ports refuse connections,
+    /// because a live supervisor restarts a crashed agent immediately.
     pub live_port: Option<u16>,
 }
 
@@ -126,7 +125,7 @@ impl Channel {
     }
 
     /// Sets the announcement. It is sent every [`ha::announcement::HEARTBEAT`], and immediately if anything
-    /// other than the flush position has changed. The channel fills in `sent_at` and `echoes`.
+    /// other than the WAL flush position has changed. The channel fills in `sent_at` and `echoes`.
     pub fn announce(&self, announcement: Announcement) {
         let announcement = table::without_send_fields(announcement);
         self.shared.own_announcement.send_if_modified(|current| {
@@ -136,14 +135,14 @@ impl Channel {
         });
     }
 
-    /// Sets this member's answer to the operator's question about a lost record. `at` is the start of the
-    /// driver's loop iteration that computed the answer. The answer is valid until the next call, and for at
-    /// most 2 s. `None` means that the member cannot confirm that the record is lost.
+    /// Sets this member's answer to the operator's question about a lost record. `at` is when the main loop
+    /// began the iteration that computed the answer. The answer is valid until the next call, and for at most
+    /// 2 s. `None` means that the member cannot confirm that the record is lost.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
     }
 
-    /// Sets the notes for users about this member. They are sent with the next announcement.
+    /// Sets this member's notes for users. They are sent with the next announcement.
     pub fn note(&self, notes: MemberNotes) {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }

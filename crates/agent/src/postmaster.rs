@@ -1,8 +1,7 @@
 //! PostgreSQL's processes, as the agent controls them through its supervisor (PID 1).
 //!
-//! This module reports that no process is left only after the supervisor has confirmed it. It sends
-//! heartbeats only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor` tests
-//! both.
+//! This module reports that no process is left only after the supervisor has confirmed it. Heartbeats are
+//! sent only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor` tests both.
 
 mod loop_progress;
 mod state;
@@ -73,7 +72,7 @@ struct PostmasterLink {
 
 impl Postmaster {
     /// Takes the control channel from standard input and waits at most 5 s for the supervisor's first
-    /// message. Then sends heartbeats for as long as `progress` is touched.
+    /// message. Then sends heartbeats while the main loop keeps calling [`LoopProgress::touch`].
     pub async fn connect(progress: LoopProgress) -> Result<Self, LinkError> {
         let socket = supervisor_link::from_standard_input()?;
         let (mut link, hello) = supervisor_link::SupervisorLink::open(socket).await?;
@@ -211,7 +210,7 @@ impl Postmaster {
         self.inner.terminating.clone()
     }
 
-    /// The random number that the supervisor draws at each of its starts (K3).
+    /// The random number that identifies this life of the member (K3).
     pub fn boot(&self) -> Boot {
         self.inner.boot
     }

@@ -1,11 +1,11 @@
 //! Prints this member's copy of the record as a Lease that an administrator can create.
 //!
-//! That is needed when the cluster's Lease was deleted and a member is permanently gone. The operator
-//! rebuilds a lost record only from the answers of *all* members, and until then the cluster neither elects
-//! nor initializes (§2).
+//! An administrator needs this if the cluster's Lease was deleted and a member is permanently gone: the
+//! operator rebuilds a lost record only once *all* members have answered. Without a record, the cluster
+//! neither elects a leader nor initializes a database (§2).
 //!
-//! The command only reads the volume. It must never talk to the API server, and the agent must never run it.
-//! The scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
+//! The command only reads the volume. It must never talk to the API server, and only a person may run it. The
+//! scenario `record-restored-by-hand` of `cargo xtask test e2e --all` tests it.
 
 use std::io::Write;
 
@@ -53,7 +53,7 @@ mod tests {
     fn the_printed_lease_holds_the_same_record_under_a_new_uid() {
         let mut record = crate::driver::fixtures::record(1, 7);
         record.lease_uid = Some("of the deleted one".to_owned());
-        // A double cannot hold this number, so tools that parse JSON numbers as doubles would change it.
+        // Tools that parse JSON numbers as doubles would round this number.
         record.system_identifier = Some(7_710_892_149_182_922_774);
         let mut lease = lease("pg", "shop", &record).unwrap();
         lease.metadata.uid = Some("of the new one".to_owned());

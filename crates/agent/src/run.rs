@@ -1,4 +1,4 @@
-//! The agent itself: connects the peer channel, the HTTP server, the supervisor and the driver.
+//! The agent itself: connects the peer channel, the HTTP server, the supervisor and the driver (main loop).
 //!
 //! The agent runs on a single thread, because it waits nearly all the time and its file system calls are
 //! short. Calls that may take long run on other threads (`postgres::durable`).

@@ -4,9 +4,8 @@
 //! agent's request, PostgreSQL. It reaps all processes, holds the volume's lock and answers the liveness
 //! probe. It kills every PostgreSQL process when the agent has been silent for two seconds (§5).
 //!
-//! The supervisor never exits because PostgreSQL or the agent did (K8). It never reports that PostgreSQL is
-//! gone while one of its processes is left (P7), and it never waits for another process. `tests/supervisor`
-//! tests this.
+//! The supervisor keeps running when PostgreSQL or the agent exits (K8), and never blocks on another process.
+//! It reports PostgreSQL as gone only when no PostgreSQL process is left (P7). `tests/supervisor` tests this.
 
 mod agent_process;
 mod child_log;
@@ -78,8 +77,7 @@ struct Supervisor {
     lease_from: Option<Instant>,
     /// The nonce of the agent's last `Kill`, which the next `AllGone` repeats.
     nonce: u64,
-    /// Whether the processes of a dead agent, such as a clone, are being killed. The next agent starts
-    /// afterwards.
+    /// Whether a dead agent's children, such as a clone, are being killed. The next agent waits for that.
     sweeping: bool,
     termination: Option<Termination>,
     logged_errors: BTreeMap<&'static str, Instant>,
@@ -139,12 +137,11 @@ impl Supervisor {
         }
     }
 
-    /// Ends the container if its runtime process has died. Otherwise the container would live on without a
-    /// network, and the replacement that the kubelet starts on the same volume would wait forever for the
-    /// lock.
+    /// Ends the container if the runtime's process for it (the shim) has died. Otherwise the container would
+    /// live on without a network and keep the volume's lock, so its replacement could never start PostgreSQL.
     ///
-    /// The runtime process holds the reading end of the log pipe, so its death is visible immediately. A
-    /// container runtime that merely restarts keeps the pipe open.
+    /// The shim holds the reading end of the log pipe, so its death is visible immediately. A mere restart of
+    /// the container runtime keeps the pipe open.
     fn end_if_abandoned(&mut self) {
         if self.is_finished() || !self.output.is_abandoned() {
             return;
@@ -226,7 +223,7 @@ impl Supervisor {
                 self.output.log(Level::Warn, "the agent ended", fields);
             } else if Some(pid) == self.postgres.pid() {
                 self.postgres.postmaster_ended();
-                // Its last log lines may still be in the pipe.
+                // The postmaster's last log lines may still be in the pipe.
                 self.postgres_log.forward(&mut self.output);
                 let start_errors = self.postgres_log.start_errors();
                 let fields = json!({ "pid": pid, "exit": exit.to_string() });
@@ -293,8 +290,7 @@ impl Supervisor {
         }
     }
 
-    /// Kills PostgreSQL and the agent when the agent is silent, because a silent agent cannot fence a primary
-    /// (§5).
+    /// Kills PostgreSQL and the agent if the agent is silent, because it then cannot fence a primary (§5).
     fn kill_if_agent_is_silent(&mut self) {
         let running = self.postgres.is_running();
         let now = clock::now();

@@ -118,7 +118,6 @@ fn peer_leaf(authority: &Authority) -> IssuedCertificate {
     authority.issue(&Leaf::peer("peer:shop/pg", names), jiff::Timestamp::now()).unwrap()
 }
 
-/// Connects to the member `to` with a valid peer certificate.
 async fn connect_as_peer(cluster: &PeerCluster, to: u8) -> TlsStream<TcpStream> {
     let leaf = cluster.leaf();
     let client = pki::peer_client_config(&cluster.bundle(), leaf.certificate_pem(), leaf.key_pem()).unwrap();
@@ -196,7 +195,7 @@ async fn changes_wake_the_driver_immediately_and_heartbeats_do_not() {
     assert!(total / 20 < Duration::from_millis(50), "{:?} on average", total / 20);
 }
 
-/// Covers a certificate of another authority, in both directions, and a client without TLS (K10).
+/// Tests a certificate of another authority, as client and as server, and a client without TLS (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_can_neither_send_nor_receive_announcements() {
     let cluster = PeerCluster::new();
@@ -236,7 +235,7 @@ async fn ask(cluster: &PeerCluster, client: &MemberClient, ordinal: u8) -> Resul
 fn kept(ordinal: u8) -> Kept {
     let mut record = ha::Record::uninitialised("cluster");
     (record.epoch, record.generation) = (Epoch(3), 9);
-    // A double cannot hold this number.
+    // Parsing this number as a double would round it.
     record.system_identifier = Some(7_710_892_149_182_922_774);
     let entry = |epoch| HistoryEntry {
         epoch: Epoch(epoch),
@@ -256,8 +255,7 @@ fn kept(ordinal: u8) -> Kept {
     }
 }
 
-/// The answer is the one that the driver set last. There is none before the first, or after it has expired
-/// (§2).
+/// A member gives the answer that its main loop set last, unless that answer has expired (§2).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authenticated_client_may_ask_about_a_lost_record() {
     let cluster = PeerCluster::new();
@@ -297,8 +295,7 @@ async fn questions_need_peer_certificates_on_both_ends() {
     assert!(matches!(nobody, Err(AskError::Connect(_))), "{nobody:?}");
 }
 
-/// A silent member and an older agent that does not know the question both cause an error, within the
-/// timeout.
+/// The older agent does not know the question, and closes the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asking_a_silent_or_older_agent_fails_in_time() {
     let cluster = PeerCluster::new();

@@ -12,10 +12,9 @@ use crate::remote::Remote;
 
 /// The name under which pgBackRest knows the database. Each cluster has its own path, so one name is enough.
 pub(crate) const STANZA: &str = "postgres";
-/// The file beside the configuration that holds [`Gcs::key`].
+/// The file that holds [`Gcs::key`], in the same directory as the configuration.
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
-/// A retention so large that pgBackRest never removes a backup by itself. Without any, it would log a
-/// warning.
+/// A retention so large that pgBackRest never removes a backup by itself. It warns if no retention is set.
 const ALL_BACKUPS: u32 = 9_999_999;
 
 /// The location of one cluster's backups and WAL archive.
@@ -40,7 +39,6 @@ pub enum Store {
     Host(Remote),
 }
 
-/// An S3 bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct S3 {
     pub bucket: String,
@@ -92,7 +90,7 @@ pub struct Server {
     pub port: u16,
     /// How many processes compress and transfer at the same time.
     pub processes: usize,
-    /// A standby with the same paths, from which a backup reads the files.
+    /// The standby from which a backup reads the files. Its data directory and socket have the same paths.
     pub standby: Option<Remote>,
 }
 
@@ -122,13 +120,12 @@ pub(crate) fn render(
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
     // Otherwise a backup waits for the next checkpoint.
     out.line("start-fast", "y", "the start")?;
-    // pgBackRest's check of `archive_mode` guards against standbys that archive, too. Here every member runs
+    // This check prevents standbys from archiving, too. It is not needed here: every member runs
     // `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
     // A request fails after this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;
-    // How many seconds a backup waits for each of its WAL segments. After an outage, the backlog is archived
-    // first.
+    // Seconds that a backup waits for each of its WAL segments. After an outage, they queue behind a backlog.
     out.line("archive-timeout", "900", "the timeout")?;
     out.line("lock-path", &path_of(&state.join("lock")), "the path of locks")?;
     out.line("log-level-file", "off", "the log")?;
@@ -174,7 +171,7 @@ fn render_store(out: &mut IniFile, store: &Store, state: &Path) -> Result<(), Er
                 AzureKey::Shared(key) => ("shared", key),
                 AzureKey::Signature(signature) => ("sas", signature),
             };
-            // pgBackRest would quote the part of a signature that it cannot parse (B9).
+            // Check the signature here, because pgBackRest's parse error would reveal part of it (B9).
             if kind == "sas" && key.0.split('&').any(|pair| pair.matches('=').count() != 1) {
                 return Err(Error::Credentials {
                     expected: "a shared access signature such as sv=…&sig=…"
@@ -189,7 +186,7 @@ fn render_store(out: &mut IniFile, store: &Store, state: &Path) -> Result<(), Er
             out.line("repo1-azure-key", &key.0, "the key in credentialsSecret")
         }
         Store::Gcs(gcs) => {
-            // pgBackRest would quote the rest of a file that it cannot parse (B9).
+            // Check the key file here, because pgBackRest's parse error would reveal part of it (B9).
             let key: serde_json::Value = serde_json::from_str(&gcs.key.0).unwrap_or_default();
             if !["client_email", "private_key", "token_uri"].iter().all(|field| key[field].is_string()) {
                 return Err(Error::Credentials { expected: "the JSON key file of a service account" });

@@ -71,7 +71,7 @@ fn advice(code: Option<i32>, said: &str) -> &'static str {
     if says(&["RequestTimeTooSkewed"]) {
         "; the clocks of this node and of the store differ, so correct the one that is wrong"
     } else if says(&["AuthorizationHeaderMalformed", "failed with 301", "IllegalLocationConstraint"])
-        // The answer to a HEAD request has no body that would name the reason.
+        // A HEAD request to the wrong region gets a plain 400, because its response has no body.
         || said.ends_with("400 (Bad Request)")
     {
         "; set region and endpoint to those of the bucket"

@@ -69,7 +69,6 @@ pub struct LsnRange {
     pub stop: String,
 }
 
-/// The size of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Sizes {
     /// The size of the database in bytes.

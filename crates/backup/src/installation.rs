@@ -1,7 +1,7 @@
 //! Locates pgBackRest and sets up the environment in which it runs.
 //!
-//! Its directory holds the program with its own loader and libraries, so that it runs in any PostgreSQL
-//! image. The directory also holds the public CA certificates, which such images lack.
+//! pgBackRest comes with its own dynamic loader and libraries, so that it runs in any PostgreSQL image. Its
+//! directory also holds the public CA certificates, which such images lack.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -19,8 +19,7 @@ use crate::info::{Info, InfoOutput};
 use crate::installation::{ENVIRONMENT, Installation};
 use crate::private_files::write_private;
 
-/// The timeout for queries and small files. It leaves time for pgBackRest's own connection timeouts and
-/// retries.
+/// The timeout for queries and small files. It leaves time for pgBackRest's own timeouts and retries.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout for commands that process a whole database. It only catches a hang.
 const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -38,7 +37,7 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The order matters: a backup also satisfies a schedule for any later variant.
+/// How much a backup copies. The order matters: a backup also counts as any kind listed after its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.
@@ -61,7 +60,7 @@ pub struct PgBackRest {
 
 impl PgBackRest {
     /// Writes the configuration to `directory`, which is created if it is missing. The files contain secrets,
-    /// so the directory must not be on a volume that is backed up or that outlives the secrets.
+    /// so the directory must not be backed up and must not outlive the secrets.
     ///
     /// # Errors
     /// A value cannot be written to the configuration, or the file system is full or read-only.
@@ -143,8 +142,7 @@ impl PgBackRest {
     /// # Errors
     /// The store refuses the removal, or this is the last full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
-        // Without the second option, pgBackRest would use the configuration's huge retention and keep all
-        // WAL.
+        // Without the second option, the huge retention in the configuration would keep all WAL.
         let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
@@ -156,8 +154,8 @@ impl PgBackRest {
     /// [`Error::OtherHistory`], before anything is copied, if the backup is not in that timeline's history.
     /// Another error if there is no such backup, or the directory is not empty.
     pub async fn restore(&self, backup: &str, timeline: u32, to: &Path) -> Result<(), Error> {
-        // The agent verifies the pages after the replay, and the user may want to restore damaged data anyway
-        // (B8).
+        // Checksum errors in pages do not stop the restore: the agent verifies the pages after the replay,
+        // and the user may want the damaged data anyway (B8).
         let options = [
             data_option(to),
             format!("--set={backup}").into(),
@@ -172,8 +170,7 @@ impl PgBackRest {
         }
     }
 
-    /// Copies a file of the archive into the `pg_wal` of a restored directory. Returns false if the archive
-    /// lacks it.
+    /// Copies an archived file into `pg_wal` of a restored directory. Returns false if it was not archived.
     ///
     /// # Errors
     /// The store cannot be reached, or the file is damaged.
@@ -243,8 +240,7 @@ impl PgBackRest {
             };
             let listen = async {
                 let Some(err) = err else { return Ok::<_, std::io::Error>(()) };
-                // Read bytes, not UTF-8, because pgBackRest quotes garbage when it decrypts a file with a
-                // wrong key.
+                // Read bytes, not UTF-8: with a wrong key, pgBackRest's errors contain garbage.
                 let mut lines = BufReader::new(err).split(b'\n');
                 while let Some(line) = lines.next_segment().await? {
                     if said.len() == KEPT_LINES {

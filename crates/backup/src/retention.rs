@@ -1,5 +1,5 @@
-//! Finds expired backups. pgBackRest supports only one retention rule at a time, whereas here either of two
-//! rules can keep a backup.
+//! Finds expired backups. A backup stays while either of two retention rules keeps it. pgBackRest cannot do
+//! this, because it supports only one rule at a time.
 
 use crate::info::{BackupInfo, Info};
 use crate::repository::BackupKind;
@@ -28,7 +28,7 @@ impl RetentionPolicy {
                 expired.push(&full.label);
             } else if full.error != Some(true) {
                 kept += 1;
-                // A restore to the start of the period needs a backup that ended before it.
+                // A restore to the time `begin` needs a backup that ended before then.
                 reaches_back = full.timestamp.stop <= begin;
             }
         }

@@ -175,8 +175,7 @@ impl PostgresServer {
     }
 }
 
-/// Searches the command lines of all processes, and the environment of pgBackRest, for secrets until `end` is
-/// set.
+/// Until `end` is set, searches all command lines and pgBackRest's environment for secrets.
 fn watch_processes(end: &AtomicBool) -> Vec<String> {
     let mut found = Vec::new();
     while !end.load(Ordering::Relaxed) {
@@ -185,7 +184,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // Other environments are ignored, because the S3 server gets its own key in a variable.
+            // Check only pgBackRest's environment, because the S3 server gets its key in a variable.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);
@@ -340,7 +339,7 @@ async fn each_mistake_names_the_field_to_correct() {
         (RepositoryConfig { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
     ] {
         let repository = fixture.configure("one", &wrong);
-        // The first command of a leader is `stanza-create`, and that of a restore is `info`.
+        // A leader runs `stanza-create` first, and a restore runs `info` first.
         for error in [repository.create_stanza().await.unwrap_err(), repository.info().await.unwrap_err()] {
             let message = error.to_string();
             assert!(message.contains(advice) && !message.contains("Headers"), "{advice}: {message}");

@@ -1,4 +1,4 @@
-//! An HTTP server that accepts new connections however many idle ones there are.
+//! An HTTP server that always accepts new connections, no matter how many idle ones are open.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,9 +21,8 @@ use tower::ServiceExt as _;
 
 use crate::{ConnectionLimit, ConnectionSlot, accept};
 
-/// The timeout for a request's header, counted from the start of the connection or from the previous
-/// response. It is above one minute, because most monitoring systems send a request every minute over a
-/// keep-alive connection.
+/// The timeout for a request's header, counted from the connection's start or the previous response. It
+/// exceeds one minute, because most monitoring systems reuse their connection once a minute.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Serves forever. At most `limit` connections are idle, and at most `limit` have a request in progress. The

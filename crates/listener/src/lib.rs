@@ -23,8 +23,8 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits for the next connection, retrying after any error.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
-        // Let the tasks of accepted connections run first, so that a request that has arrived is answered
-        // before a burst of newer connections evicts its connection.
+        // Let the accepted connections run first. Otherwise a burst of new connections could evict one whose
+        // request has arrived but is not answered yet.
         tokio::task::yield_now().await;
         match listener.accept().await {
             Ok(accepted) => return accepted,

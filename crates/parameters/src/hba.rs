@@ -5,8 +5,7 @@
 //! left to PostgreSQL, which reports errors in `pg_hba_file_rules`.
 //!
 //! [`with_password`] protects the superuser from a permissive line, and [`references`] finds options whose
-//! value is in a Secret. `tests/servers/gate.rs` of the crate `postgres` tests these rules with a real
-//! server.
+//! value is in a Secret. `crates/postgres/tests/servers/gate.rs` tests these rules with a real server.
 
 mod secret;
 
@@ -32,7 +31,7 @@ pub enum Refused {
     TooShort,
     /// A reference to a Secret is in an unsupported option, or is not the option's entire value.
     Reference,
-    /// Keys of the Secret that are too long for the name of a file.
+    /// A reference to a Secret is too long to be used as a file name.
     LongKey,
 }
 
@@ -77,12 +76,11 @@ pub fn check(line: &str) -> Result<(), Refused> {
     }
 }
 
-/// Methods that reject the superuser, or require its own password or a certificate of the cluster's
-/// authority.
+/// Methods that reject the superuser, or require its password or a certificate from the cluster's authority.
 const STRICT_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
-/// Returns a line to put before this one, so that `superuser` needs its password when it connects from the
-/// same addresses. `None` if this line is strict enough already, or cannot match that role.
+/// Returns a line to insert before `line`, which requires a password when `superuser` connects from the same
+/// addresses. Returns `None` if `line` is already strict enough, or cannot match the superuser.
 pub fn with_password(line: &str, superuser: &str) -> Option<String> {
     let HbaFields { selectors, method, options } = parts(line)?;
     if !selectors.get(ROLES)?.iter().any(|role| role.may_match(superuser)) {
@@ -126,7 +124,6 @@ fn parts(line: &str) -> Option<HbaFields<'_>> {
     Some(HbaFields { method: selectors.pop()?, selectors, options })
 }
 
-/// The original text of a field.
 fn original_text(field: &Field<'_>) -> String {
     field.iter().map(|word| word.raw).collect::<Vec<_>>().join(",")
 }
@@ -143,15 +140,14 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// Whether this word may match the role. True for any group or pattern, since only the server can resolve
-    /// them.
+    /// Whether this word may match the role. Groups and patterns always may: only the server resolves them.
     fn may_match(&self, role: &str) -> bool {
         self.text == role
             || self.text.starts_with('/')
             || !self.quoted && (self.text == "all" || self.text.starts_with('+'))
     }
 
-    /// Whether this word is an IP mask. No method name consists only of these characters.
+    /// Whether this word is an IP mask rather than a method. Every method name has other characters.
     fn is_mask(&self) -> bool {
         self.text.chars().all(|c| c.is_ascii_hexdigit() || ".:xX%".contains(c))
     }

@@ -1,10 +1,9 @@
-//! The parameters that users must not set or that have a minimum, the supported major versions, and the rules
-//! for users' lines of `pg_hba.conf` ([`hba`]).
+//! Rules for PostgreSQL's configuration: forbidden parameters, minimum values, supported major versions, and
+//! users' lines of `pg_hba.conf` ([`hba`]).
 //!
 //! The operator owns the parameters on which durability, elections, access and log parsing rely
 //! (`docs/protocol.md` §2 "Settings"). The admission rules and the agent share these tables, so that they
-//! accept the same input. This is a separate crate without dependencies because neither of the two may depend
-//! on the other.
+//! accept the same input. Neither may depend on the other, so this is a separate crate without dependencies.
 
 pub mod hba;
 
@@ -14,8 +13,7 @@ pub const OLDEST_MAJOR: u16 = 15;
 /// The newest major version of PostgreSQL that members run.
 pub const NEWEST_MAJOR: u16 = 19;
 
-/// Parameters that users must not set to any value, in lower case and sorted. The admission rules use this
-/// list.
+/// Parameters that users must not set, in lower case and sorted. The admission rules use this list.
 pub const OWNED: &[&str] = &[
     "allow_alter_system",
     "allow_in_place_tablespaces",
@@ -106,8 +104,8 @@ pub const OWNED: &[&str] = &[
     "zero_damaged_pages",
 ];
 
-/// The operator also owns every parameter with one of these prefixes. The API server does not check them,
-/// because its rule would have to iterate over all keys (K23).
+/// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
+/// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
 ///
 /// Two prefixes are for PostgreSQL 19: `hosts_file` selects certificates by host, and
 /// `wal_sender_shutdown_timeout` would let a clean stop end before the standbys have all WAL (P23).

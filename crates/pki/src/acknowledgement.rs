@@ -1,8 +1,7 @@
 //! The digest with which a member reports the certificates that it uses (K10).
 //!
-//! The operator computes the same digest from the published certificates. If the two are equal, the member
-//! trusts all published authorities and uses all published certificates. If they differ, or there is none,
-//! the operator can conclude nothing.
+//! The operator computes the same digest from what it has published. Equal digests prove that the member uses
+//! all published authorities and certificates. A different or missing digest proves nothing.
 
 use std::collections::BTreeMap;
 

@@ -14,8 +14,7 @@ use rcgen::{
 use std::fmt;
 use thiserror::Error;
 
-/// An authority is valid for ten years. Replacing it is rare on purpose, because every member has to take
-/// part.
+/// Ten years. Replacing an authority should be rare, because every member has to take part.
 pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 3652);
 
 /// Certificates are valid from a little before their creation, because the clocks of nodes differ.

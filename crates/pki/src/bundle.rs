@@ -1,4 +1,4 @@
-//! The authorities that a cluster trusts, published as `ca.crt`. There is one, or two during a rotation.
+//! The authorities that a cluster trusts, published as `ca.crt`: normally one, and two during a rotation.
 
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
@@ -111,7 +111,7 @@ impl Bundle {
         self.ders.iter().map(|der| Fingerprint::of_der(der)).collect()
     }
 
-    /// The digest of the whole bundle. It does not depend on the order.
+    /// The digest of the whole bundle. It does not depend on the order of the certificates.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut digest = Sha256::new();
         for authority in self.authorities() {
@@ -132,7 +132,6 @@ mod tests {
     use super::Bundle;
     use crate::Authority;
 
-    /// Two authorities, and a bundle with both.
     fn old_and_new() -> (Authority, Authority, Bundle) {
         let now = "2026-03-01T00:00:00Z".parse().unwrap();
         let (old, new) = (Authority::create("pg", now).unwrap(), Authority::create("pg", now).unwrap());

@@ -8,8 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 use std::fmt;
 
-/// How long a leaf certificate is valid. It is renewed after two thirds of that, so a month is left to notice
-/// a failure.
+/// A leaf certificate is renewed after two thirds of its lifetime, which leaves a month to notice a failure.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 
 /// The extended key usage that only peer certificates have. OIDs under 2.25 need no registration. This OID
@@ -30,7 +29,7 @@ pub enum Leaf {
     /// A certificate for both ends of the peer channel, with [`PEER_USAGE`]. It proves that its owner belongs
     /// to the cluster, but not which member it is (K10).
     Peer {
-        /// The name of the member or of the cluster.
+        /// The subject.
         name: String,
         names: Vec<String>,
     },

@@ -1,5 +1,4 @@
-//! The certificate authority of each cluster, the certificates that it signs, and TLS configurations with
-//! them.
+//! Each cluster's certificate authority, the certificates that it signs, and their TLS configurations.
 //!
 //! The peer channel accepts only peer certificates of the cluster's own authority (`tls`). A new authority
 //! signs only once every member trusts it (`rotation`, K10). Private keys are never printed.

@@ -1,8 +1,8 @@
 //! The DNS names in the certificates of a cluster.
 //!
-//! Clients use short and long forms of a name, and the form that they use must match exactly, so a
-//! certificate has all forms. A wildcard covers the pods, so that a new member needs no new certificate.
-//! libpq, OpenSSL and rustls all accept a wildcard for exactly one label.
+//! A certificate lists the short and long forms of each name, because the form that a client uses must match
+//! exactly. A wildcard covers the pods, so that a new member needs no new certificate. libpq, OpenSSL and
+//! rustls all accept a wildcard for exactly one DNS label.
 
 /// The names of PostgreSQL's server certificate: every Service in `services`, the pods under the headless
 /// Service `<cluster>-pods`, and `localhost`.

@@ -20,7 +20,7 @@ pub struct RotationState {
     /// The authorities that each member trusts, or `None` if the member has not reported them. The rotation
     /// waits for such a member.
     pub members: BTreeMap<String, Option<BTreeSet<Fingerprint>>>,
-    /// The authorities that signed a certificate which a member uses or a Secret contains.
+    /// The authorities whose certificates are still used by a member or stored in a Secret.
     pub in_use: BTreeSet<Fingerprint>,
 }
 

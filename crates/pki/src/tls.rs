@@ -41,13 +41,12 @@ pub enum TlsError {
     Build(#[source] RustlsError),
 }
 
-/// Checks that certificate and private key belong together. Callers do so before any reload (K10).
+/// Checks that certificate and private key belong together. Call this before loading a new pair (K10).
 pub fn keys_match(certificate_pem: &str, key_pem: &str) -> Result<(), TlsError> {
     identity(certificate_pem, key_pem).map(drop)
 }
 
-/// The configuration of the accepting end of the peer channel. It requires TLS 1.3 and a peer certificate of
-/// this cluster.
+/// The accepting end of the peer channel. It requires TLS 1.3 and a peer certificate of this cluster.
 pub fn peer_server_config(
     bundle: &Bundle,
     certificate_pem: &str,

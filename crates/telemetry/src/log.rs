@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-/// The environment variables with the filter. The first one that is set applies.
+/// The environment variables with the filter. The first valid one applies.
 const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
 /// The filter if no variable is set. It limits libraries to warnings and errors.

@@ -4,9 +4,8 @@ use std::error::Error;
 
 /// Returns the error and its sources as `outermost: cause: root cause`.
 ///
-/// Errors of this project leave their source out of `Display`, but some libraries, such as kube, print it. So
-/// a source whose text is already in the line is left out. Call this once, where the error is handled, and
-/// log the result in the field `error`.
+/// A source whose text is already in the line is left out, because some libraries, such as kube, include the
+/// source in `Display`. Call this once, where the error is handled, and log the result in the field `error`.
 pub fn report(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut next = error.source();

@@ -1,7 +1,6 @@
 //! The client that asks one member a question, and accepts an answer only from a member of the cluster (K10).
 //!
-//! The client connects to an IP address and does not use DNS (K5). The host name is only compared with the
-//! certificate.
+//! The client connects to an IP address, without DNS (K5). The host name only verifies the certificate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +22,6 @@ use crate::question::{LostRecordReply, Question};
 /// The longest time from the start of the connection to the answer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The client could not be created from these certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberClientError {
     #[error("cannot read the cluster's authorities")]

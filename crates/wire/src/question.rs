@@ -24,8 +24,8 @@ impl Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LostRecordReply {
-    /// The member's copy of the record. `None` if the member cannot confirm that the record is lost: it still
-    /// finds the record, is writing to it, or its main loop does not run.
+    /// The member's copy of the record. `None` if the member cannot confirm the loss, because it still finds
+    /// the record, is writing the record, or has a stalled main loop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
 }
@@ -52,8 +52,7 @@ mod tests {
         assert_eq!(nothing, LostRecordReply { kept: None });
     }
 
-    /// Uses the longest names that Kubernetes accepts, the largest numbers, and more members than a cluster
-    /// can have.
+    /// Uses the longest valid names, the largest numbers, and more members than a cluster can have.
     #[test]
     fn the_longest_record_fits_and_comes_back_as_it_was() {
         let member = |n: u64| MemberId {

@@ -164,8 +164,7 @@ async fn handle_request(
             }
             let mut merged = stored.clone();
             if headers.get("content-type").is_some_and(|it| it == "application/apply-patch+yaml") {
-                // Only statuses are applied, and each field has one writer, so a new value replaces the old
-                // one.
+                // Agents apply only statuses, and each field has one writer, so fields are simply replaced.
                 for (key, value) in sent["status"].as_object().into_iter().flatten() {
                     merged["status"][key.as_str()] = value.clone();
                 }
@@ -179,8 +178,7 @@ async fn handle_request(
     }
 }
 
-/// Parses `/api/v1/namespaces/<namespace>/<resource>[/<name>[/status]]`, or the same below
-/// `/apis/<group>/<version>`.
+/// Parses `…/namespaces/<namespace>/<resource>[/<name>[/status]]`.
 fn parse_request(uri: &Uri) -> ParsedRequest<'_> {
     let mut parts = uri.path().split('/').skip_while(|part| *part != "namespaces").skip(2);
     let query = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
@@ -264,7 +262,7 @@ fn name_of(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Names the object and the fields of the record that changed, which identify the step in the crash tests.
+/// Names the object and the record's changed fields. The crash tests identify a write by this text.
 fn describe_update(stored: &Value, new: &Value) -> String {
     let record = |of: &Value| -> Value {
         let text = of["metadata"]["annotations"][kubernetes::record::RECORD_ANNOTATION].as_str();

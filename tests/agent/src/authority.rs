@@ -1,5 +1,5 @@
-//! Tests that a member that was down while the certificate authority was replaced recovers by itself, and
-//! that no private key is stored on a data volume.
+//! Tests that a member recovers by itself if the certificate authority was replaced while the member was
+//! down. Also tests that no private key is stored on a data volume.
 //!
 //! Fails if an agent keeps using its old certificates, if the server does not reload new ones, or if a key is
 //! copied beside PGDATA.

@@ -1,5 +1,5 @@
 //! Tests that a mistake in the settings of a new cluster is reported with PostgreSQL's own message, and that
-//! an edit is enough to correct it as long as there is no data.
+//! editing the settings corrects it while the cluster has no data.
 //!
 //! Each case is a cluster whose settings are wrong from the start. The test fails if an error appears only in
 //! the log, if the epoch grows with every attempt, if a data directory keeps the first settings, or if a
@@ -117,8 +117,7 @@ fn cases() -> Vec<Case> {
         Case {
             name: "SQL for a new cluster that does not end on one member",
             files: [
-                // Only the first member's address ends in `.1`. It must abandon its attempt and follow its
-                // peer.
+                // Only `pg-0` has an address that ends in `.1`. It must give up and follow its peer.
                 Some(json!({"a": "SELECT pg_sleep(3600) WHERE current_setting('listen_addresses') LIKE '%.1';"})),
                 None,
             ],

@@ -1,5 +1,4 @@
-//! The scenarios in which an agent is killed, in the order in which each cluster runs them, and the state in
-//! which each must end.
+//! The scenarios in which an agent is killed, and their final states. Each cluster runs them in this order.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
@@ -25,9 +24,9 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the state must stay unchanged before a scenario without a kill counts as finished.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// How long the test waits in the final state for a step that comes late, such as maintenance.
+/// How long the test waits in the final state for a late step, such as maintenance, at which to kill.
 const LATE_STEP_WAIT: Duration = Duration::from_secs(6);
-/// The settings of scenarios whose primary does not come back.
+/// The settings for scenarios in which the primary does not come back.
 const FAST_FAILOVER: TestSettings<'static> =
     TestSettings { detection: Duration::from_secs(2), ..DEFAULT_SETTINGS };
 /// How long the final state must last after the agent was killed.
@@ -106,8 +105,9 @@ impl CrashScenario {
         }
     }
 
-    /// Runs the scenario and kills the agent after the step `kill_after`. The scenario must end in the state
-    /// `wanted`. Without `wanted`, this is the reference run, which only has to reach the expected roles.
+    /// Runs the scenario and kills the agent after `kill_after`, one of its externally visible steps. The
+    /// scenario must end in the state `wanted`. Without `wanted`, this is the reference run, which only has
+    /// to reach the expected roles.
     pub(crate) async fn run(
         self,
         cluster: &TestCluster,
@@ -148,8 +148,7 @@ impl CrashScenario {
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
-                // A restarted agent has never heard the unreachable primary, so it waits the full detection
-                // time.
+                // A restarted agent has never heard the dead primary, so it waits the full detection time.
                 cluster.apply_settings(FAST_FAILOVER);
                 diverge(cluster).await?;
             }
@@ -199,8 +198,7 @@ impl CrashScenario {
             let (killed, restarted) = cluster.steps.killed();
             if matches!(self, Self::Rewind | Self::BlockedWrites) {
                 let (layout, address) = (&cluster.member("pg-0").layout, cluster.member("pg-0").address);
-                // Check the mark before and after connecting, because the directory may be replaced
-                // meanwhile.
+                // Check `is_dirty` before and after connecting, because the directory may be replaced.
                 let started = is_dirty(layout) && listens(address) && is_dirty(layout);
                 anyhow::ensure!(!started, "a directory that is half rewound was started");
             }
@@ -259,8 +257,7 @@ async fn shrink_to_pg_1(cluster: &TestCluster) -> anyhow::Result<()> {
     until_record(cluster, "the shrink", |record| has_roles(record, "pg-1", None)).await
 }
 
-/// Leaves `pg-1` as a new leader that may not acknowledge writes without `pg-0`, which is down and has
-/// diverged.
+/// Makes `pg-1` the new leader. Its writes have to wait for `pg-0`, which is down and has diverged.
 async fn block_writes(cluster: &TestCluster) -> anyhow::Result<()> {
     cluster.member("pg-1").start();
     until_record(cluster, "the standby's return", |record| has_roles(record, "pg-0", Some("pg-1"))).await?;
@@ -284,8 +281,7 @@ async fn make_standby_reject_connections(cluster: &TestCluster) -> anyhow::Resul
     Ok(open)
 }
 
-/// Whether the state has the expected roles. This keeps a wrong state from becoming the reference for the
-/// other clusters.
+/// Keeps a state with the wrong roles from becoming the reference for the other clusters.
 fn has_expected_roles(state: &Value, leader: &str, standby: Option<&str>) -> bool {
     let standbys: Vec<&str> = standby.into_iter().collect();
     let acks = standbys.len();
@@ -320,19 +316,17 @@ fn is_leader(record: &Record, member: &str) -> bool {
     record.leader.as_ref().is_some_and(|it| it.name.0 == member)
 }
 
-/// Whether the member won an election with this step. An agent that is killed here must not continue under
-/// the same record after its restart (P24).
+/// Whether the member won an election with this step. An agent that is killed at this step must not lead the
+/// same epoch after its restart (P24).
 fn is_win(step: &str) -> bool {
     step.starts_with("api: update leases pg (") && step.contains(" epoch ")
 }
 
-/// Whether PostgreSQL listens on this address.
 fn listens(address: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(address, ports::POSTGRES).into(), POLL_INTERVAL).is_ok()
 }
 
-/// Writes WAL until the server has removed the segment that is current now, despite the slot of an absent
-/// member.
+/// Writes WAL until the server has removed the current segment, despite an absent member's slot.
 pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::Result<()> {
     const FIRST: &str = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
     const NOW: &str = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 9)";
@@ -381,8 +375,7 @@ pub(crate) async fn advance_restartpoint(
     Ok(())
 }
 
-/// Makes the primary `pg-0` write WAL that no standby receives. Its walsender is paused, and later dies with
-/// the primary.
+/// Makes the primary `pg-0` write WAL that no standby receives. Its walsender stays paused until it dies.
 async fn diverge(cluster: &TestCluster) -> anyhow::Result<()> {
     let session = Session::open(&cluster.member("pg-0").layout, STATEMENT_TIMEOUT).await?;
     let rows = session.rows("find the walsender", "SELECT pid FROM pg_stat_replication", &[]).await?;

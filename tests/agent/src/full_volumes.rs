@@ -27,7 +27,7 @@ const WRITE_DATA: &str = "CREATE TABLE IF NOT EXISTS public.junk (x text); \
                     INSERT INTO public.junk SELECT repeat('x', 1000) FROM generate_series(1, 4000)";
 /// A statement that crashes the server on a full volume.
 const WRITE_WAL: &str = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 2000000))";
-/// A size with room for one copy of the leader's data, but not for an older copy as well.
+/// A volume size with room for one copy of the leader's data, but not for an older copy as well.
 const NARROW: &CStr = c"size=276m";
 const WIDE: &CStr = c"size=1g";
 /// Writes 230 MB.
@@ -37,8 +37,7 @@ const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Elections count as over after this long without a new epoch. PostgreSQL fails to start several times
-/// meanwhile.
+/// Elections count as over after this long without a new epoch, which covers several failed starts.
 const QUIET_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);

@@ -2,8 +2,7 @@
 //! appear in no other file of a member.
 //!
 //! Fails if PostgreSQL misses a changed Secret, if a missing key removes the active lines or keeps a new
-//! member from following, if a member reconfigures its server endlessly, or if a password is on the data
-//! volume.
+//! member from following, if a member reconfigures endlessly, or if a password is on the data volume.
 
 use std::time::Duration;
 
@@ -67,7 +66,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets `hba` lines, one of which takes its password from this key. No login uses that line.
+/// Sets `hba` lines, one of which takes its password from this key of the Secret. No login uses that line.
 fn use_secret_key(cluster: &TestCluster, key: &str) {
     let ldap = format!(
         "hostssl all nobody 127.0.0.0/8 ldap ldapserver=127.0.0.1 ldapbasedn=dc=x ldapbinddn=cn=x ldapbindpasswd=$({key})"

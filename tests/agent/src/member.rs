@@ -21,7 +21,7 @@ pub struct LocalMember {
     root: PathBuf,
     directory: PathBuf,
     binaries: PathBuf,
-    /// Whether the agent reports its steps.
+    /// Whether the agent reports each externally visible step to the test.
     watched: bool,
     supervisor: Mutex<Option<Child>>,
 }
@@ -148,8 +148,7 @@ impl LocalMember {
         self.directory.join("decisions.jsonl")
     }
 
-    /// Replays the last agent process's decisions in the simulator. Returns a summary, or fails if a decision
-    /// differs.
+    /// Replays the last agent process's decisions in the simulator. Fails if any decision differs.
     pub fn replay(&self) -> anyhow::Result<String> {
         let text = fs::read_to_string(self.decisions())?;
         // The last line may be half written.

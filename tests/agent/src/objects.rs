@@ -26,13 +26,11 @@ pub const READ_SLICE: &str = "pg-pgread-ipv4";
 /// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The default detection time, and a timeout for other waits. It is long, so that a busy machine does not
-/// cause a failover: a killed agent that restarts slowly is not suspected, and a primary that hears no peer
-/// does not fence itself.
+/// The default detection time, and the timeout of other waits. It is long, so that a busy machine causes no
+/// failover when an agent restarts slowly or a primary hears no peer for a while.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates the settings, certificates, passwords, pods, empty EndpointSlices, and the record of a new
-/// cluster.
+/// Creates a new cluster's settings, certificates, passwords, pods, empty EndpointSlices and record.
 pub fn create_all(api: &FakeApiServer, major: u16, members: &BTreeMap<String, Ipv4Addr>) {
     let spec = json!({"storage": {"size": "1Gi"}, "version": major});
     api.put(
@@ -104,7 +102,6 @@ pub fn put_certificates(api: &FakeApiServer) {
     }
 }
 
-/// Writes the Secret with the application's password.
 pub fn put_app_secret(api: &FakeApiServer, password: &str) {
     let app = [("user", "app"), ("password", password), ("dbname", "app")];
     put_secret(api, &names::app_secret(CLUSTER), &app);

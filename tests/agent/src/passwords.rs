@@ -1,5 +1,4 @@
-//! Tests that a password that was changed by SQL survives a failover, and that the next leader applies a
-//! changed Secret.
+//! Tests that a password changed by SQL survives a failover, and that a new leader applies a changed Secret.
 //!
 //! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no
 //! leader is never applied, or if the status does not report a differing password.

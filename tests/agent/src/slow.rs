@@ -1,7 +1,6 @@
-//! Tests that slow operations are not interrupted while they make progress, as with a large database on a
-//! slow disk.
+//! Tests that operations on a large database or slow disk are not interrupted while they make progress.
 //!
-//! Each operation takes longer than the timeout after which a server that does not start or stop is killed.
+//! Each operation takes longer than the agent's timeout for a start or stop that makes no progress.
 
 use std::time::{Duration, Instant};
 
@@ -95,7 +94,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // A standby that has flushed pages accepts connections only after replaying up to their LSN again.
+    // After a restart, the standby accepts connections only once its replay reaches the pages it has flushed.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);

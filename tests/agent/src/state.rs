@@ -1,5 +1,5 @@
-//! Reads the state of a cluster that must be the same whether or not an agent was killed. Addresses,
-//! identities and growing numbers are left out, because they differ between clusters.
+//! Reads the parts of a cluster's state that must be the same whether or not an agent was killed. Addresses,
+//! identities and counters are left out, because they differ between clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +47,6 @@ pub(crate) async fn read(cluster: &TestCluster) -> Value {
     without_identities(&whole, cluster, &promises)
 }
 
-/// Describes the differences between two states.
 pub(crate) fn difference(wanted: &Value, found: &Value) -> String {
     let mut lines = Vec::new();
     compare("", wanted, found, &mut lines);
@@ -241,8 +240,8 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // Ignore the slots and similar objects of stopped members. They exist only if the agent has heard the
-    // member since its own start, and are created again when the member returns.
+    // Ignore the slots and similar objects of stopped members. An agent creates them only for members that it
+    // has heard since it started, so they may be missing until the member returns.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);

@@ -46,7 +46,7 @@ struct KillOrder {
     /// If set, the agent is first killed at the first step that matches, and the scenario begins after that.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
-    /// Which of the member's agent processes was killed, as counted in `starts`.
+    /// The member's count in `starts` at the time when its agent was killed.
     killed: Option<usize>,
     taken: Vec<AgentStep>,
 }
@@ -79,7 +79,7 @@ impl Steps {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
 
-    /// Whether the prelude, if there is one, is over.
+    /// Whether the scenario has begun: it has no `prelude`, or the agent has been killed at that step.
     pub fn begun(&self) -> bool {
         self.0.lock().unwrap().order.as_ref().is_some_and(|order| order.prelude.is_none())
     }
@@ -149,7 +149,7 @@ pub fn socket(root: &Path) -> PathBuf {
     root.join("steps")
 }
 
-/// The name of a step, without addresses and growing numbers, so that it is the same in every cluster.
+/// The name of a step, without addresses and counters, so that it is the same in every cluster.
 fn step_name(
     promises: &mut BTreeMap<String, Value>,
     member: &str,
@@ -175,7 +175,7 @@ fn step_name(
         "Supervisor" => format!("supervisor: {what}"),
         "Statement" => format!("sql: {what}"),
         "Signal" => format!("signal {what}"),
-        // Cut off the amount of work, which varies.
+        // Cut the program's message at its first number, because the amount of work varies.
         "Program" if what.contains(" says ") => what
             .split(|letter: char| letter.is_ascii_digit())
             .next()

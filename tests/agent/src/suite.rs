@@ -68,8 +68,7 @@ struct ReferenceRun {
     end: Value,
 }
 
-/// One reference for each scenario. Each becomes available when the reference cluster has finished that
-/// scenario.
+/// The run of each scenario in the reference cluster, where no agent is killed. `None` until it has finished.
 struct ReferenceRuns([watch::Sender<Option<Arc<ReferenceRun>>>; CrashScenario::ALL.len()]);
 
 impl Default for ReferenceRuns {
@@ -79,8 +78,7 @@ impl Default for ReferenceRuns {
 }
 
 impl ReferenceRuns {
-    /// Waits for the reference of this scenario. No timeout is needed, because the reference cluster has its
-    /// own.
+    /// Waits for this scenario's reference run. That run has a timeout, so none is needed here.
     async fn of(&self, scenario: CrashScenario) -> Arc<ReferenceRun> {
         let mut reference = self.0[scenario as usize].subscribe();
         reference.wait_for(Option::is_some).await.unwrap().clone().unwrap()
@@ -113,8 +111,7 @@ pub(crate) fn main() -> ExitCode {
     if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs the tests that `only` selects and that need no reference. Returns how many passed and how many
-/// failed.
+/// Runs the tests without crashes, or just `only`. Returns how many passed and how many failed.
 async fn run_without_crashes(only: Option<Only>, binaries: &Binaries) -> (usize, usize) {
     let (mut passed, mut failed) = (0, 0);
     if matches!(only, None | Some(Only::Corrections)) {
@@ -168,8 +165,7 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // These clusters may start before the reference cluster has finished, because they wait for each
-    // reference.
+    // These clusters start beside the reference cluster, and wait for its run of each scenario.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
@@ -260,9 +256,9 @@ fn replays(cluster: &TestCluster) -> bool {
     })
 }
 
-/// Runs a cluster in which the agent is killed once in each scenario: after step `number`, or, with `spread`,
-/// after the `number`th of that many evenly spread steps. Returns how many scenarios succeeded, how many
-/// failed, and in how many the step never occurred.
+/// Runs a cluster whose agent is killed once in each scenario, after step `number`. With `spread`, `number`
+/// counts only among that many evenly spaced steps. Returns how many scenarios succeeded, how many failed,
+/// and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,

@@ -35,8 +35,7 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Creates two members with empty volumes in the loopback network `127.1.<number>.0/24`, without starting
-    /// them.
+    /// Creates two stopped members with empty volumes in the loopback network `127.1.<number>.0/24`.
     pub(crate) async fn new(number: u8, binaries: &Binaries) -> Self {
         let (binaries, major) = (binaries.directory(), binaries.major().0);
         let root = Scratch::new_in(&std::env::temp_dir(), "w").unwrap();
@@ -60,8 +59,7 @@ impl TestCluster {
         self.root.path()
     }
 
-    /// Prints the result of a test, and the members' logs after a failure. Returns whether the test
-    /// succeeded.
+    /// Prints the result of a test, and the members' logs after a failure. Returns whether it passed.
     pub(crate) fn report(&self, test: &str, start: Instant, outcome: &anyhow::Result<()>) -> bool {
         match outcome {
             Ok(()) => println!("{test}: ok, {:.1} s", start.elapsed().as_secs_f64()),
@@ -87,7 +85,7 @@ impl TestCluster {
         state::record(self.api.get("leases", &names::lease(CLUSTER))?)
     }
 
-    /// Returns the record, or an error unless it [`has_roles`].
+    /// Returns the record if it [`has_roles`], and an error otherwise.
     pub(crate) fn record_with_roles(&self, leader: &str, standby: Option<&str>) -> Result<Record, String> {
         match self.record() {
             Some(record) if has_roles(&record, leader, standby) => Ok(record),
@@ -117,7 +115,7 @@ impl TestCluster {
         self.api.get("postgresclusters", CLUSTER).unwrap_or_default()["status"].clone()
     }
 
-    /// Returns the status, or an error unless it names this leader.
+    /// Returns the status if it names this leader, and an error otherwise.
     pub(crate) fn status_from(&self, leader: &str) -> Result<Value, String> {
         let status = self.status();
         if status["master"] == leader { Ok(status) } else { Err(format!("{} leads", status["master"])) }
@@ -149,8 +147,7 @@ pub(crate) fn postgres_binaries() -> Binaries {
     Binaries::at(&directory).expect("the programs of a server")
 }
 
-/// Whether the record has this leader and only this standby, and no promotion or change of electorate is in
-/// progress.
+/// Whether the record has this leader and only this standby, with no promotion or other change pending.
 pub(crate) fn has_roles(record: &Record, leader: &str, standby: Option<&str>) -> bool {
     let leads = record.leader.as_ref().is_some_and(|it| it.name.0 == leader);
     let [electorate] = record.electorates.as_slice() else { return false };

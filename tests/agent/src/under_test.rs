@@ -1,5 +1,4 @@
-//! Runs the real agent, but reports each step to the test, which decides whether the agent continues or is
-//! killed.
+//! Runs the real agent, but reports each externally visible step to the test, which may then have it killed.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

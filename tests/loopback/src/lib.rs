@@ -10,8 +10,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Mutex;
 
-/// Linux's ephemeral ports begin at 32768 (`net.ipv4.ip_local_port_range`), and common services use ports
-/// below this range.
+/// Common services use lower ports, and Linux's ephemeral ports begin at 32768 (`ip_local_port_range`).
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// One abstract Unix socket per port reserves it against other test processes. Like ports, abstract names

@@ -1,7 +1,6 @@
 //! Limits the I/O rate of a process, to simulate a slow disk on any machine.
 //!
-//! The process runs in short bursts. After each, it is stopped for as long as the disk would have needed for
-//! its I/O.
+//! The process runs in short bursts. After each, it is stopped for as long as the slow disk would have taken.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +12,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 
 /// A burst lasts about this long, which is enough to read or write a few pages.
 const BURST: Duration = Duration::from_micros(50);
-/// The longest wait for any I/O in a burst. The process may have to wait for a CPU first.
+/// A burst without I/O ends after this long. It allows for the process having to wait for a CPU.
 const MAX_BURST: Duration = Duration::from_millis(5);
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -68,7 +67,7 @@ impl Drop for Throttle {
 
 /// Pins this thread and the process to the same CPU. Returns the previous affinity of the process.
 ///
-/// On another CPU, the process would run at full speed whenever a busy machine delays this thread.
+/// If they ran on different CPUs, the process would run at full speed whenever this thread is delayed.
 fn pin_to_same_cpu(pid: i32) -> Option<CpuSet> {
     let pid = Pid::from_raw(pid)?;
     let before = sched_getaffinity(Some(pid)).ok()?;

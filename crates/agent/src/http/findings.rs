@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::peers::MemberNotes;
 
-/// The limit that the CRD's schema sets for directories of diverged WAL.
+/// The CRD's schema allows this many directories of diverged WAL in a member's status.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 /// The problems that the last inspection found.
@@ -14,14 +14,11 @@ const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// Settings that the protocol owns and that `ALTER SYSTEM` changed, or whose current value is unexpected
-    /// (P15).
+    /// The protocol's own settings that `ALTER SYSTEM` changed or that have an unexpected value (P15).
     pub foreign_settings: Vec<String>,
-    /// Transactions with many savepoints. The leader reports them while a standby accepts no connections
-    /// (P29).
+    /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).
     pub many_savepoints: Vec<String>,
-    /// The leader only: a message that names each Secret whose password fails to log in, the cause and the
-    /// fix.
+    /// The leader only: a message about each Secret whose password fails to log in, with cause and fix.
     pub passwords_differ: Option<String>,
     /// Diverged WAL that is kept aside until the user deletes its directory (§4 step 10).
     pub diverged_wal: Vec<DivergedWal>,

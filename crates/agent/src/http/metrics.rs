@@ -1,7 +1,7 @@
 //! The agent's metrics, `matriarch_agent_…`.
 //!
-//! Labels have few values, such as a verb, a kind or an outcome. The only names in labels are those of the
-//! few backup repositories.
+//! Labels have few values, such as a verb, a kind or an outcome. The only user-chosen values are the names of
+//! the few backup repositories.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

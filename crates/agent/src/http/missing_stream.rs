@@ -1,8 +1,7 @@
 //! Detects a standby that should stream from the leader but does not, and therefore is not ready (K7).
 //!
 //! A stream is expected only while a leader serves, so an election does not change any member's readiness. A
-//! broken stream gets some time to reconnect, but a standby that has not streamed since its start is not
-//! ready.
+//! broken stream gets time to reconnect. A standby that has not streamed since its start gets no such time.
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ pub(super) struct MissingStream {
 impl MissingStream {
     pub(super) fn observe(&mut self, view: &View, record: Option<&Record>, now: Instant) {
         let streams = match &view.postgres {
-            // A standby that keeps requesting WAL of an older timeline briefly appears to stream.
+            // A standby stuck on an older timeline keeps reconnecting, and briefly appears to stream.
             Postgres::Standby(standby) => {
                 let on_leaders_timeline = record.is_none_or(|record| standby.timeline >= record.timeline);
                 on_leaders_timeline && standby.streaming && standby.upstream.is_some()

@@ -1,9 +1,8 @@
-//! Decides whether the pod is ready: PostgreSQL accepts connections and has the role that the record gives it
-//! (K7).
+//! The pod is ready when PostgreSQL accepts connections in the role that the record gives it (K7).
 //!
-//! A standby must stream from the leader while a leader serves. A standby stays ready in three cases: while
-//! there is no leader, because it still serves reads during an election; while it lags, because it is removed
-//! from `pgread` instead; and while the API server is unreachable.
+//! While a leader serves, a standby must stream from it. A standby stays ready during an election, because it
+//! still serves reads, and while the API server is unreachable. A lagging standby stays ready, too: it is
+//! removed from the Service `pgread` instead.
 
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;
@@ -83,7 +82,7 @@ mod tests {
     use crate::driver::fixtures::{self, primary, standby};
     use ha::{Boot, Epoch, Instant, Timeline};
 
-    /// The view of `pg-0` in epoch 3, with the leader that has this ordinal.
+    /// The view of `pg-0` in epoch 3. `leader` is the ordinal of the leader's pod.
     fn view(leader: Option<u64>, postgres: Postgres) -> View {
         let mut record = fixtures::record(leader.unwrap_or_default(), 3);
         record.leader = leader.and(record.leader);
@@ -118,8 +117,7 @@ mod tests {
     }
 
     impl ObservedStandby {
-        /// Returns the readiness at this time, given whether `pg-1` announces that it leads and whether
-        /// `pg-0` streams.
+        /// `leads` is whether `pg-1` announces that it leads, and `streams` whether `pg-0` streams.
         fn ready_at(&mut self, seconds: u64, leads: bool, streams: bool) -> bool {
             let now = Instant(seconds * 1_000_000_000);
             let (name, mut peer) = fixtures::peer(1, |announced| announced.leads = leads.then_some(Epoch(3)));

@@ -17,8 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// The limit for idle connections, and separately for busy ones. It is enough for the kubelet, monitoring and
-/// a few users.
+/// Applies separately to idle and to busy connections. It suffices for the kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

@@ -29,7 +29,7 @@ struct ShownDecision {
     /// How often the driver made this decision in a row.
     times: u64,
     actions: Value,
-    /// The reasons, with the numbers of the last repetition.
+    /// The reasons of the last repetition. Earlier ones may have had other numbers, such as durations.
     because: Vec<Reason>,
 }
 
@@ -126,7 +126,7 @@ impl StatusHandle {
         self.lock().view.as_ref().map(|(_, view)| view.member.name.0.clone())
     }
 
-    /// The JSON document that `/status` serves.
+    /// The body of `/status`.
     pub fn document(&self) -> Value {
         let readiness = self.readiness();
         let shown = self.lock();

@@ -1,5 +1,4 @@
-//! Incoming connections: once a peer has proved membership, receives its announcements or answers its
-//! question.
+//! Incoming connections: once a client has proved membership, receives its announcements or answers it.
 //!
 //! Any pod may connect. When there are too many connections, those that have not proved membership are
 //! closed. They never evict a member's connection.
@@ -38,8 +37,7 @@ pub(super) async fn accept_connections(listener: TcpListener, shared: Arc<Shared
         let (slot, members, shared) = (strangers.take_slot(), members.clone(), Arc::clone(&shared));
         tokio::spawn(async move {
             tokio::select! {
-                // Poll the connection first: if its handshake has just finished, it belongs to a member and
-                // stays.
+                // Poll the connection first, so that a member whose handshake just finished is not evicted.
                 biased;
                 ended = serve_connection(connection, stream, &slot, &members, &shared) => {
                     if let Err(error) = ended {

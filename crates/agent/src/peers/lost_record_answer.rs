@@ -11,7 +11,7 @@ use ha::{Instant, Kept};
 /// A working driver replaces the answer many times within this time.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-/// The answer, and when it was decided.
+/// The answer, and when it was computed.
 #[derive(Debug, Default)]
 pub(super) struct LostRecordAnswer(Mutex<Option<(Kept, Instant)>>);
 

@@ -1,5 +1,5 @@
-//! The message between agents: the protocol's announcement, and notes that only users need. An agent of
-//! another version omits or ignores fields that it does not know.
+//! The message between agents: the protocol's announcement, and notes that only users need. Agents ignore
+//! unknown fields, so different versions can talk to each other.
 
 use ha::Announcement;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
     use crate::samples::{assert_kept, samples, text};
 
-    /// Agents of both versions talk to each other while a cluster is upgraded.
+    /// During an upgrade, old and new agents talk to each other.
     #[test]
     fn announcements_of_released_versions_are_understood() {
         for sample in samples("announcements") {

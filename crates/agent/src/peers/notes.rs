@@ -18,20 +18,19 @@ pub struct MemberNotes {
     /// The member has been unready for at least a minute, but its replay, rewind or clone makes progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// The leader only: a message that names each Secret whose password fails to log in, the cause and the
-    /// fix.
+    /// The leader only: a message about each Secret whose password fails to log in, with cause and fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passwords_differ: Option<String>,
-    /// The leader only: the last segment that every repository has (B3).
+    /// The leader only: the last WAL segment that is archived in every backup repository (B3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<String>,
-    /// The leader only: the gaps in the archive that no backup has closed yet, by repository.
+    /// The leader only: for each repository, the gap in its WAL archive that no backup has followed yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_gaps: Option<BTreeMap<String, api::ArchiveGap>>,
     /// The leader only: the state of archive and backups. It is not sent to peers.
     #[serde(skip)]
     pub backup: Option<Arc<api::BackupStatus>>,
-    /// The leader only: the result for each role and database that has a resource. It is not sent to peers.
+    /// The leader only: the result of applying each PostgresRole and PostgresDatabase. Not sent to peers.
     #[serde(skip)]
     pub databases: Arc<Vec<api::databases::Applied>>,
 }

@@ -50,8 +50,7 @@ pub(super) async fn announce_to(name: MemberName, address: IpAddr, shared: Arc<S
     }
 }
 
-/// Sends announcements until the connection ends. `Ok` means that changed certificates require a new
-/// connection.
+/// Sends announcements until the connection ends. `Ok` means that the trusted authorities have changed.
 async fn announce_until_closed(
     name: &MemberName,
     address: IpAddr,
@@ -77,8 +76,7 @@ async fn announce_until_closed(
     let mut latest = shared.own_announcement.subscribe();
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The peer never sends anything on this connection. This read only detects that the connection has
-    // closed, which it does earlier than a failed write would.
+    // The peer never sends anything here. The read detects a closed connection sooner than a write would.
     let mut nothing = [0; 16];
     let ended = reader.read(&mut nothing);
     tokio::pin!(ended);

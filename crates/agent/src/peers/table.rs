@@ -1,8 +1,8 @@
 //! The last announcement of every peer, and when that peer last confirmed hearing this member.
 //!
-//! A boot is one run of a member's supervisor. An announcement from the same boot is accepted only if it is
-//! newer. An announcement from another boot is accepted only if it arrives over a newer connection, because a
-//! frozen process that resumes sends over its old connection.
+//! A boot identifies one run of a member's supervisor. An announcement from the same boot is accepted only if
+//! it is newer. An announcement from another boot is accepted only over a newer connection. That rejects an
+//! older process that was frozen and resumes, because it still uses its old connection.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -94,8 +94,8 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.notes.clone())).collect()
     }
 
-    /// Marks a peer that refused a connection attempt that began at `since`, unless the peer was heard after
-    /// that. Returns whether the mark is new.
+    /// Marks a peer as refusing connections, unless it was heard after `since`, when the refused attempt
+    /// began. Returns whether the mark is new.
     pub(super) fn mark_refused(&mut self, name: &MemberName, since: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(name) else { return false };
         if entry.peer.refused || entry.peer.heard_at >= since {

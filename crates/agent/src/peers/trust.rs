@@ -8,7 +8,6 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 
-/// The given certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error("cannot read the cluster's authorities")]
@@ -44,7 +43,6 @@ impl Trust {
         })
     }
 
-    /// Whether authorities and certificate are unchanged.
     pub(super) fn is_same_as(&self, other: &Self) -> bool {
         self.has_same_authorities(other) && self.certificate == other.certificate
     }
@@ -55,7 +53,7 @@ impl Trust {
     }
 }
 
-/// Resolves when the trusted authorities have changed.
+/// Resolves when the trusted authorities differ from those in `since`.
 pub(super) async fn trust_changed(trust: &mut watch::Receiver<Option<Arc<Trust>>>, since: &Trust) {
     let other = |now: &Option<Arc<Trust>>| now.as_ref().is_some_and(|now| !now.has_same_authorities(since));
     if trust.wait_for(other).await.is_err() {

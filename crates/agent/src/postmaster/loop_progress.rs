@@ -1,7 +1,7 @@
 //! Tracks whether the agent's main loop (the driver) still runs.
 //!
-//! A hanging driver cannot fence, so the supervisor must kill PostgreSQL even if the rest of the agent works.
-//! The agent therefore sends heartbeats only while the driver has recently called [`LoopProgress::touch`].
+//! A hanging driver cannot fence a primary, so the supervisor must kill PostgreSQL even if the rest of the
+//! agent works. Heartbeats are therefore sent only while the driver keeps calling [`LoopProgress::touch`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,8 +11,8 @@ use ha::Instant;
 
 use crate::clock;
 
-/// The longest time allowed between two touches. Together with the supervisor's heartbeat timeout of 2 s,
-/// this meets the protocol's limit of `fence` + 2 s for the default `fence` of 3 s (I15).
+/// The longest time allowed between two calls of `touch`. The supervisor's heartbeat timeout adds 2 s, so
+/// PostgreSQL is killed within 5 s after the driver hangs (I15).
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time of the driver's last loop iteration. Cheap to clone.
@@ -29,7 +29,7 @@ impl Default for LoopProgress {
 }
 
 impl LoopProgress {
-    /// Creation counts as the first touch.
+    /// Creation counts as the first call of `touch`.
     pub fn new(stall_timeout: Duration) -> Self {
         Self { last: Arc::new(AtomicU64::new(clock::now().0)), stall_timeout }
     }

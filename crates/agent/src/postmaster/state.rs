@@ -26,7 +26,6 @@ impl PostmasterState {
         matches!(self, Self::Gone { .. })
     }
 
-    /// Returns the process id of the postmaster, or `None` if it is gone or ending.
     pub fn pid(&self) -> Option<u32> {
         match self {
             Self::Running { pid } => Some(*pid),

@@ -42,8 +42,7 @@ pub(super) struct StateSenders {
 }
 
 pub(super) struct SupervisorLink {
-    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file when the other side is
-    /// gone.
+    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file if the supervisor dies.
     socket: Arc<UnixDatagram>,
     buffer: Vec<u8>,
 }
@@ -123,8 +122,7 @@ impl SupervisorLink {
     }
 }
 
-/// Sends packets to the supervisor without blocking. The supervisor always reads, so the socket always has
-/// room.
+/// Sends packets without blocking. The socket always has room, because the supervisor keeps reading.
 #[derive(Debug, Clone)]
 pub(super) struct SupervisorSender(Arc<UnixDatagram>);
 

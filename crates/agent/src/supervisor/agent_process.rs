@@ -1,5 +1,4 @@
-//! The agent as a child process: starts it, receives its messages, watches its heartbeat, and delays its
-//! restarts (K8).
+//! The agent as a child process: its start, messages, heartbeat and delayed restarts (K8).
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -39,7 +38,7 @@ struct RunningAgent {
     pid: i32,
     socket: OwnedFd,
     since: Instant,
-    /// The agent has closed its end, so polling the socket would always return at once.
+    /// The agent has closed its end. The socket is no longer polled, because `poll` would return at once.
     closed: bool,
 }
 

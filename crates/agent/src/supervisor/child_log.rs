@@ -17,7 +17,7 @@ use super::start_errors::StartErrors;
 const MAX_LINE: usize = 32 * 1024;
 /// Limits the work of one loop iteration, so that a busy log cannot starve the supervisor.
 const MAX_BYTES_PER_ITERATION: usize = 256 * 1024;
-/// Leaves room for a burst. This is the usual maximum for unprivileged processes.
+/// Leaves room for a burst of log lines. This is the usual maximum for unprivileged processes.
 const PIPE_SIZE: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,8 +28,7 @@ pub(super) enum LogSource {
     Postgres,
 }
 
-/// Both ends of the log pipe. The writing end stays open for the next child, so the reader never sees end of
-/// file.
+/// Both ends of the log pipe. The writing end stays open for the next child, so the pipe never ends.
 #[derive(Debug)]
 pub(super) struct ChildLog {
     source: LogSource,
@@ -91,8 +90,7 @@ impl ChildLog {
                 Err(_) => break,
             }
         }
-        // PostgreSQL writes all lines of a message at once, so the message is complete when the pipe is
-        // empty.
+        // PostgreSQL writes all lines of a message at once, so an empty pipe means a complete message.
         if self.partial.is_empty() {
             self.end_message(output);
         }

@@ -1,9 +1,9 @@
 //! Answers the kubelet's liveness probe. An answer shows only that the supervisor's loop runs, whatever
 //! PostgreSQL and the agent do (K7).
 //!
-//! This server runs in that loop, so it never blocks, and it limits connections, bytes and time. Any pod may
-//! connect. At the connection limit the oldest connection is closed, so that idle connections never delay a
-//! probe.
+//! This server runs inside the supervisor's loop, so it never blocks. Any pod may connect, so connections,
+//! request size and time are limited. At the connection limit the oldest connection is closed, so that idle
+//! connections never delay a probe.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,8 +1,7 @@
 //! The container's standard output. Only the supervisor writes to it, and it never blocks.
 //!
-//! The container runtime may stop reading. That must not block PostgreSQL, whose backends log to a pipe, or
-//! the agent, whose heartbeat would stop, or the supervisor. Lines that do not fit into the backlog are
-//! dropped, and their number is logged.
+//! The container runtime may stop reading, which must not block PostgreSQL, the agent's heartbeat or the
+//! supervisor. So lines that do not fit into the backlog are dropped, and their number is logged.
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -106,8 +105,7 @@ impl Output {
         fds.push(PollFd::new(&self.to, room));
     }
 
-    /// Whether the reading end of the pipe is closed in every process. A reader that is merely slow or paused
-    /// still holds it open.
+    /// Whether no process holds the reading end of the pipe any more. A slow or paused reader still holds it.
     pub(super) fn is_abandoned(&self) -> bool {
         let mut fds = [PollFd::new(&self.to, PollFlags::empty())];
         matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1))

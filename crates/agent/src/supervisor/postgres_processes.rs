@@ -72,7 +72,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// Whether the agent is being killed, too. A newly started agent would then be killed as well.
+    /// Whether the current kill includes the agent. It would also hit a newly started agent.
     pub(super) fn ends_agent(&self) -> bool {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }
@@ -101,8 +101,8 @@ impl PostgresProcesses {
         Ok(pid)
     }
 
-    /// Begins to kill all PostgreSQL processes and, if `with_agent` is set, the agent and its tools. Calling
-    /// this again during a kill can only add the agent.
+    /// Begins to kill all PostgreSQL processes and, if `with_agent` is set, the agent and its tools. If a
+    /// kill is already under way, the only possible effect is to extend it to the agent.
     pub(super) fn kill_all(&mut self, with_agent: bool) {
         let now = clock::now();
         match self {
@@ -184,8 +184,8 @@ impl PostgresProcesses {
     }
 }
 
-/// Kills the processes that a dead agent has left, such as an unfinished clone or rewind, but not those of a
-/// running postmaster. Returns whether there were any.
+/// Kills the processes that a dead agent has left, such as an unfinished clone or rewind, and returns whether
+/// there were any. Spares a running postmaster and its children.
 pub(super) fn sweep_orphans(supervisor: i32, postmaster: Option<i32>) -> io::Result<bool> {
     let roots = RootPids { supervisor, agent: None, postmaster };
     let orphans = ProcessTable::list()?.select(roots, None, &[ProcessOrigin::Orphan]);

@@ -1,8 +1,8 @@
 //! Lists the processes in this container and finds those that belong to PostgreSQL.
 //!
-//! Each backend calls setsid, so no process group or session contains them all. They are identified by their
-//! ancestors instead. A process started from outside (`kubectl exec`) belongs to PostgreSQL if it has both
-//! PostgreSQL's binary and its working directory.
+//! PostgreSQL's processes are identified by their ancestors: each backend calls `setsid`, so no process group
+//! or session contains them all. A process started from outside (`kubectl exec`) belongs to PostgreSQL if it
+//! has both PostgreSQL's binary and its working directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,11 +23,10 @@ pub(super) struct ProcessStat {
     ended: bool,
 }
 
-/// All processes that this one can see.
+/// All processes that the supervisor can see, by PID.
 #[derive(Debug, Default)]
 pub(super) struct ProcessTable(BTreeMap<i32, ProcessStat>);
 
-/// Where a process comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProcessOrigin {
     /// The agent or a descendant.
@@ -50,8 +49,8 @@ pub(super) struct RootPids {
     pub(super) postmaster: Option<i32>,
 }
 
-/// PostgreSQL's binary and directory, by device and inode. An outside process with *both* belongs to
-/// PostgreSQL.
+/// PostgreSQL's binary and working directory, by device and inode. A process started from outside belongs to
+/// PostgreSQL if it has *both*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ServerMark {
     program: (u64, u64),

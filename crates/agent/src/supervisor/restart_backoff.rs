@@ -1,9 +1,9 @@
 //! Decides how soon an agent that has exited is restarted.
 //!
 //! A killed agent must restart well before the supervisor kills PostgreSQL for missing heartbeats (§5). But
-//! an agent in a crash loop sends a heartbeat at each start without being able to fence, and must not keep
-//! PostgreSQL alive that way (I15). So the pause grows only after runs that were too short to fence, and it
-//! grows beyond the heartbeat timeout, up to [`MAX_PAUSE`].
+//! an agent in a crash loop must not keep PostgreSQL alive: it sends a heartbeat at each start, yet never
+//! runs long enough to fence a primary (I15). So each short run doubles the pause, up to [`MAX_PAUSE`], which
+//! exceeds the heartbeat timeout.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use ha::Instant;
 /// The first restart is immediate. This is the pause before the second.
 const INITIAL_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// An agent that ran for this long started successfully, and had time to fence within the default `fence`.
+/// A run of this length resets the pause: it is long enough to fence a primary with the default settings.
 const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
-//! Only the log shows why a server exited before it accepted connections, so the agent receives these lines
-//! with the exit. Only lines of the postmaster and the startup process are kept, and only until connections
-//! are accepted, so they contain no client input.
+//! Only the log shows why a server exited before it accepted connections, so the supervisor sends these
+//! errors to the agent. They contain no client input: they come only from the postmaster and the startup
+//! process, and only until the server accepts connections.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ const MAX_LINES: usize = 6;
 const MAX_LINE_CHARS: usize = 300;
 /// The only backend types that run before the server accepts connections.
 const STARTUP_BACKENDS: [&str; 2] = ["postmaster", "startup"];
-/// The start of the message that a primary or standby logs when it accepts connections.
+/// The prefix of the message that a primary or standby logs when it begins to accept connections.
 const READY_MESSAGE: &str = "database system is ready to accept";
 /// The SQLSTATE of messages that are not errors.
 const SUCCESS: &str = "00000";
@@ -42,8 +42,7 @@ impl StartErrors {
                     self.keep(text);
                 }
             }
-            // Lines lack our prefix if they come from the dynamic linker, or before PostgreSQL has read its
-            // settings.
+            // These lines come from the dynamic linker, or from before PostgreSQL read `log_line_prefix`.
             LogLine::Other(text) => self.keep(postgres::log_line::without_prefix(text)),
             LogLine::Continuation(_) => {}
         }

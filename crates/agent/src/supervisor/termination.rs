@@ -37,7 +37,7 @@ impl Termination {
         Self { fast_at, kill_at: fast_at.after(kill), fast: false, killed: false, finished: None }
     }
 
-    /// Call this when the agent has reported `Finished`.
+    /// Call this when the agent has reported `Finished`, or the container has to end without a switchover.
     pub(super) fn finish(&mut self) {
         self.finished.get_or_insert_with(clock::now);
     }

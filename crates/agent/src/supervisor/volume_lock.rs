@@ -18,7 +18,6 @@ use crate::clock;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The result of an attempt to take the lock.
 #[derive(Debug)]
 pub(super) enum LockAttempt {
     Obtained,

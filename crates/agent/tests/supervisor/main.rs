@@ -1,6 +1,5 @@
 //! Tests the real supervisor binary (as a subreaper instead of PID 1) with a scripted agent. The fake
-//! PostgreSQL processes behave as badly as possible: they start their own sessions, leave orphans and ignore
-//! signals.
+//! PostgreSQL processes misbehave: they start their own sessions, leave orphans and ignore signals.
 //!
 //! The scripted agent is this test binary. The supervisor starts it with the argument `run`, which the test
 //! harness treats as a name filter. So no other test may have `run` in its name.
@@ -112,7 +111,7 @@ fn orphans_are_reaped() {
     pod.eventually("it is gone altogether", SECOND, |_| !Path::new(&format!("/proc/{orphan}")).exists());
 }
 
-/// The remaining processes are killed, and the agent learns how the postmaster ended (P7).
+/// Backends can outlive their postmaster (P7).
 #[test]
 fn the_children_of_a_dead_postmaster_are_killed() {
     let pod = SupervisedPod::with_scene("steady");
@@ -238,7 +237,6 @@ fn an_orphaned_container_ends_and_leaves_the_lock() {
     next.eventually("the next one starts", 10 * SECOND, |pod| pod.logged("the postmaster starts") == 1);
 }
 
-/// Neither PostgreSQL nor the supervisor may block when the container's output is not read.
 #[test]
 fn an_unread_log_blocks_no_process() {
     let pod = SupervisedPod::start(PodOptions {
@@ -260,7 +258,7 @@ fn servers(program: &Path, pgdata: &Path) -> Vec<(u32, String)> {
     ours.map(|number| (number, stat_field(number, 3).unwrap_or_default())).collect()
 }
 
-/// Uses a real server with busy backends, none of which is in the postmaster's process session.
+/// Each backend of a real server calls `setsid`, so killing the postmaster's process group would miss it.
 #[test]
 fn a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
     let Some(bin) = fs::read_dir("/usr/lib/postgresql").ok().and_then(|versions| {

@@ -1,5 +1,4 @@
-//! Starts a real supervisor with a scripted agent and a fake PostgreSQL, and inspects their processes and
-//! log.
+//! Starts a real supervisor with a scripted agent and a fake PostgreSQL, and inspects processes and log.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -67,7 +66,7 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // Without the abort, tests would start one another endlessly.
+        // Only the scripted agent has `SCENE`. If tests ran there, they would start one another endlessly.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();

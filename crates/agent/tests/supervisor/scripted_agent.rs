@@ -92,7 +92,7 @@ async fn play(scene: &str) {
     }
 }
 
-/// Writes the file atomically, because the test polls it.
+/// The test polls the file, and must not see it half written.
 fn write_atomically(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();

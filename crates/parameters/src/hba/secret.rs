@@ -1,9 +1,8 @@
-//! Options in users' `pg_hba.conf` lines whose value is in a Secret, such as
-//! `ldapbindpasswd=$(bind-password)`.
+//! Options in users' `pg_hba.conf` lines whose value is in a Secret, such as `ldapbindpasswd=$(password)`.
 //!
-//! In `pg_hba.conf`, such an option is replaced by the name of a file. Only options that accept any text are
-//! supported, so that a changed Secret can neither make `pg_hba.conf` invalid nor leak into an error message.
-//! A value must never be able to add anything to its line.
+//! In `pg_hba.conf`, such an option is replaced by `@file`, and the file holds the option with its value.
+//! Only options that accept any text are supported, so that a changed Secret can neither make `pg_hba.conf`
+//! invalid nor leak into an error message. A value must never be able to add options to its line.
 
 use super::{HbaFields, Refused, Word, original_text, parts};
 
