@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::layout::Layout;
 use crate::session::{ConnectError, Session, SqlError};
 
-/// Only a last resort, because callers cancel a check as soon as it stalls.
+/// This timeout is only a last resort, because callers cancel a check as soon as it stalls.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Recreates the extension, because an existing one may have any schema and version.

@@ -1,8 +1,8 @@
 //! Suspends archiving before a stop, because a slow `archive_command` can delay a fast stop by minutes (P17).
 //!
-//! It empties `archive_command` and then terminates the command that is running, because PostgreSQL would
-//! wait for it. The archiver itself is never signaled. No WAL is lost, because a segment stays in `pg_wal`
-//! until it is archived. `archive_mode` is left alone, since changing it needs a restart. Tested by
+//! This module empties `archive_command` and then terminates the command that is running, because PostgreSQL
+//! would wait for it. The archiver itself is never signaled. No WAL is lost, because a segment stays in
+//! `pg_wal` until it is archived. `archive_mode` is left alone, since changing it needs a restart. Tested by
 //! `tests/servers/planned_stop.rs`.
 
 use std::collections::BTreeSet;
@@ -96,8 +96,8 @@ pub fn waiting_files(layout: &Layout) -> std::io::Result<BTreeSet<String>> {
         }
         std::io::Result::Ok(files)
     };
-    // If two segments are completed during a listing, it may show only the later one. A second listing has no
-    // such gap up to the newest file of the first listing.
+    // A listing may miss a segment that is completed meanwhile, yet show a later one. So list twice: the
+    // second listing is complete up to the newest file of the first.
     let Some(newest) = list()?.pop_last() else { return Ok(BTreeSet::new()) };
     Ok(list()?.into_iter().filter(|file| *file <= newest).collect())
 }

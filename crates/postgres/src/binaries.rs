@@ -53,8 +53,8 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds the programs for the major version of the data directory. Without a data directory it uses
-    /// `wanted`, and without that the newest supported version.
+    /// Finds the programs for the major version of the data directory. Without a data directory, uses
+    /// `wanted`. Without either, uses the newest supported version.
     ///
     /// Searches `PATH`, then the directories of Debian, of well-known container images and of the RPM
     /// packages. Runs `postgres --version` in each.

@@ -102,8 +102,7 @@ impl CheckSession {
         Ok((session, is_superuser != "off"))
     }
 
-    /// The backend's process id, to measure a check's progress
-    /// ([`crate::process_work::ProcessWork::of_session`]).
+    /// The backend's pid, to measure progress with [`crate::process_work::ProcessWork::of_session`].
     pub fn process(&self) -> i32 {
         self.process
     }

@@ -126,7 +126,7 @@ fn describe_sql_error(error: &SqlError) -> String {
 }
 
 /// Creates a role, or applies what has changed in its resource. Returns true if the role's password may
-/// differ from the one in the Secret because a user has set it by SQL.
+/// differ from the Secret's, because a user has set it by SQL.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     in_transaction(session, ensure_role_in_transaction(session, role)).await
 }
@@ -142,8 +142,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     let same =
         recorded.as_ref().filter(|recorded| recorded.oid == existing.as_ref().map(|existing| existing.oid));
     let groups = same.map(|recorded| recorded.member_of.clone()).unwrap_or_default();
-    // Apply only what has changed in the resource since the last call, so that users' changes by SQL are
-    // kept.
+    // Apply only what has changed in the resource since the last call, to keep users' changes by SQL.
     let (change_login, change_password) = match (&existing, recorded) {
         (None, Some(_)) => {
             return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
@@ -211,8 +210,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 
 /// Creates a database, or changes its owner.
 ///
-/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. After a crash
-/// between the two, the database is recognized by its intended owner.
+/// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. If a crash comes
+/// before the OID is recorded, the database is recognized by its intended owner.
 ///
 /// Returns true if the registry has grants or extension attempts for the database. The caller must then run
 /// [`ensure_contents`], even if the resource asks for no contents.
@@ -229,8 +228,7 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Remember the owner for whose tables rights were granted, so that they can be revoked after a change of
-    // owner.
+    // Grants also cover the owner's future tables. Revoking them needs that owner, even after a change.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())
@@ -359,8 +357,7 @@ impl ExistingRole {
     }
 }
 
-/// Runs `work` in a transaction. If this future is dropped, the session is not used again, and PostgreSQL
-/// rolls back.
+/// Runs `work` in a transaction. If this future is dropped, the session is discarded, which rolls back.
 async fn in_transaction<T>(
     session: &Session,
     work: impl Future<Output = Result<T, DatabasesError>>,

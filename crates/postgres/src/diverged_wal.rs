@@ -16,7 +16,7 @@ use crate::durable::{self, DurableError};
 use crate::layout::Layout;
 use crate::wal::SegmentSize;
 
-/// The file that lists the content of a kept directory.
+/// The file that lists the content of a [`KeptDirectory`].
 pub const MANIFEST: &str = "manifest.json";
 
 /// The default limit for the total size of all copies: 64 segments of 16 MiB.
@@ -29,7 +29,6 @@ pub struct LogFile {
     pub bytes: u64,
 }
 
-/// The content of a kept directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The last position that this WAL shares with the leader's; `None` if it was unknown.
@@ -62,7 +61,7 @@ pub enum KeptContents {
     Unknown { why: String },
 }
 
-/// A directory that is kept until a user deletes it.
+/// A directory with diverged WAL, which is kept until a user deletes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptDirectory {
     pub name: String,
@@ -86,7 +85,6 @@ pub async fn keep_aside(
     durable::run_off_thread(&layout.diverged_wal(), move || copy::keep(&layout, segment, fork, limit)).await
 }
 
-/// Lists what is kept on this volume.
 pub async fn list_kept(layout: &Layout) -> Result<Vec<KeptDirectory>, DurableError> {
     let layout = layout.clone();
     durable::run_off_thread(&layout.diverged_wal(), move || copy::list(&layout)).await

@@ -12,7 +12,6 @@ use tokio::sync::Mutex;
 
 use crate::steps::{self, StepKind};
 
-/// A file operation that failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {step} {}", path.display())]
 pub struct DurableError {
@@ -127,8 +126,7 @@ fn finish_removal(step: &'static str, path: &Path, removed: io::Result<()>) -> R
     Ok(true)
 }
 
-/// Lists the names and paths of a directory's entries whose type is `wanted`. A missing directory counts as
-/// empty.
+/// Lists the names and paths of the entries whose type is `wanted`. A missing directory counts as empty.
 pub(crate) fn list_entries(
     path: &Path,
     wanted: fn(&fs::FileType) -> bool,

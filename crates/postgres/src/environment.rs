@@ -55,16 +55,16 @@ fn is_left_out(name: &OsStr) -> bool {
         || redirects_libpq(name)
 }
 
-/// Whether libpq or the server reads this variable, such as `PGOPTIONS`, `PGSSLMODE` or `PGDATA`. It would
-/// then also apply to the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are allowed,
-/// because their files affect only matching connections, such as those of `postgres_fdw`.
+/// Whether libpq or the server reads this variable, such as `PGOPTIONS`, `PGSSLMODE` or `PGDATA`. Such a
+/// variable would also affect the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are
+/// allowed, because their files affect only matching connections, such as those of `postgres_fdw`.
 fn redirects_libpq(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("PG") else { return false };
     let is_one_word = !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_uppercase());
     (is_one_word || rest == "CONNECT_TIMEOUT") && !["PASSFILE", "SERVICEFILE"].contains(&rest)
 }
 
-/// Appends a directory to a `PATH`, unless it has it already.
+/// Appends a directory to a `PATH` that does not contain it yet.
 fn with_directory(path: OsString, directory: Option<&Path>) -> OsString {
     let Some(directory) = directory else { return path };
     if std::env::split_paths(&path).any(|there| there == directory) {

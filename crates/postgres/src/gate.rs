@@ -1,8 +1,8 @@
 //! Opens and closes the gate: the `pg_hba.conf` that keeps clients out until a new primary may serve them
 //! (§4 steps 6 and 8, I13).
 //!
-//! To close it, the agent writes `pg_hba.conf`, reloads, and terminates all client sessions, including those
-//! that are still authenticating. A session that stayed open on a standby could write right after the
+//! To close the gate, the agent writes `pg_hba.conf`, reloads, and terminates all client sessions, including
+//! those that are still authenticating. A session that stayed open on a standby could write right after the
 //! promotion (P21). Tested by `tests/servers/gate.rs`.
 
 use std::collections::BTreeSet;
@@ -82,8 +82,8 @@ async fn write_closed_gate(
 
 /// Opens the gate. `settings.hba.gate` must be `Open`.
 ///
-/// No session has to be terminated: [`close`] left no client, and the old file rejects new ones until the
-/// reload. Waiting for a moment without connections could take forever, because clients keep reconnecting.
+/// Unlike [`close`], this neither terminates sessions nor waits for them: the closed gate has admitted no
+/// client. Such a wait could also take forever, because clients keep reconnecting.
 pub async fn open(
     layout: &Layout,
     session: &Session,

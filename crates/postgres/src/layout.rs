@@ -36,8 +36,7 @@ impl Layout {
         &self.volume
     }
 
-    /// The data directory (PGDATA). It is a subdirectory, because the kubelet changes the mode of the mount
-    /// point.
+    /// The data directory (PGDATA). It is a subdirectory because the kubelet changes the mount point's mode.
     pub fn data(&self) -> PathBuf {
         self.volume.join("pgdata")
     }

@@ -30,8 +30,7 @@ pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String
     Ok(values)
 }
 
-/// A role, database or subscription whose `synchronous_commit` is too low for commits to survive a failover
-/// (P15).
+/// A role, database or subscription whose low `synchronous_commit` lets a failover lose commits (P15).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LoweredDurability {
     /// `None` if the setting applies to every role.
@@ -97,7 +96,7 @@ pub enum ValidateError {
     Run(#[source] ProgramError),
 }
 
-/// How much of a start PostgreSQL tries in order to check parameters.
+/// How thoroughly PostgreSQL checks the parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValidationExtent {
     /// It only reads the file. A missing library is found at the next start.

@@ -3,9 +3,9 @@
 //! A Secret's password is applied only if it differs from the one that was applied last. If only the role's
 //! password differs, a user has changed it by SQL, and it is kept.
 //!
-//! To tell the two cases apart after a failover, the database stores a verifier of the last applied password,
-//! as the password of a marker role that cannot log in. Only superusers can read it there, and one
-//! transaction updates both roles. No statement may contain a cleartext password. Tested by
+//! A verifier of the last applied password is stored in the database, so that it survives a failover. It is
+//! the password of a marker role that cannot log in, where only superusers can read it. One transaction
+//! updates both the account and its marker role. No statement may contain a cleartext password. Tested by
 //! `tests/servers/passwords.rs`.
 
 use std::fmt;
@@ -105,7 +105,7 @@ impl StoredPassword {
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;
-        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt shows which one.
+        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt names the cluster.
         let of_this = |kept: &Verifier| kept.salt().starts_with(&system_identifier.to_be_bytes());
         Ok(Self {
             role_exists: column(WHAT, &row, 1)?,
@@ -152,8 +152,7 @@ impl StoredPassword {
     }
 }
 
-/// Sets the account's password if the Secret has changed since it was applied last. True if anything was
-/// written.
+/// Sets the account's password if the Secret has changed since it was last applied. True if it wrote.
 pub async fn apply(session: &Session, account: Account<'_>, password: &str) -> Result<bool, RolesError> {
     let stored = StoredPassword::read(session, account).await?;
     if !stored.differs_from_applied(password) {

@@ -11,8 +11,7 @@ use crate::procfs;
 /// Counters that grow while the processes work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProcessWork {
-    /// CPU time in nanoseconds. Counts only the main thread of each process, since PostgreSQL is
-    /// single-threaded.
+    /// CPU time in nanoseconds. Counts only main threads, since PostgreSQL is single-threaded.
     pub run_time: u64,
     /// Bytes read and written; 0 if the kernel does not count them.
     pub bytes: u64,

@@ -37,9 +37,8 @@ impl Child {
     }
 }
 
-/// Lists the children of `parent`. Zombies are included, without a title, because the postmaster starts a
-/// replacement only after it has reaped them. Processes that exit during the listing, or that the kernel
-/// hides, are left out.
+/// Lists the children of `parent`. Zombies are included, without a title, because the postmaster may start a
+/// replacement once it has reaped them. Processes that exit meanwhile or are hidden are left out.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -85,9 +84,9 @@ pub(crate) fn descendants(root: i32) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// Whether a process may be serving a client. Such a process has its client's socket from the fork on. Also
-/// returns true if that cannot be determined. The standard streams do not count, because every child inherits
-/// them from the postmaster.
+/// Whether a process may be serving a client. Such a process has a socket from the moment it is forked. Also
+/// returns true if its open files cannot be inspected. The standard streams do not count, because every child
+/// inherits them from the postmaster.
 pub(crate) fn may_serve_a_client(pid: i32) -> bool {
     let still_there = |error: io::Error| error.kind() != io::ErrorKind::NotFound;
     let holds_a_socket = |file: io::Result<std::fs::DirEntry>| {

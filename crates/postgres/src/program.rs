@@ -167,8 +167,7 @@ impl PgProgram {
     }
 }
 
-/// Calls `line` for each line. A carriage return also ends a line, because programs use it to overwrite their
-/// progress.
+/// Calls `line` for each line. A carriage return also ends a line, because progress reports end with one.
 async fn each_line(
     source: Option<impl AsyncRead + Unpin>,
     mut line: impl FnMut(&str),
@@ -202,7 +201,6 @@ fn emit(bytes: &[u8], line: &mut impl FnMut(&str)) {
     }
 }
 
-/// The last lines of an output.
 #[derive(Debug, Default)]
 struct Tail(VecDeque<String>);
 

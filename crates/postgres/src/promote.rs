@@ -2,7 +2,8 @@
 //!
 //! A promotion is complete when recovery has ended; the checkpoint after it may take minutes. The caller must
 //! hold a `FenceToken`, the proof that it won the election. It must already have closed the gate, set the
-//! synchronous standby names and planted the history files. Tested by `tests/servers/lifecycle.rs`.
+//! synchronous standby names and written the history files (`planted_files.rs`). Tested by
+//! `tests/servers/lifecycle.rs`.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ pub struct Promoted {
     /// A position at or after the end of the timeline's first record. The gate opens when a quorum has
     /// flushed it (I13).
     pub first_record: Lsn,
-    /// The next transaction id. All visible transactions of earlier epochs have lower ids (§4 step 8).
+    /// The result of [`fence_xid`]. All visible transactions of earlier epochs have lower ids (§4 step 8).
     pub fence_xid: u64,
 }
 
@@ -72,8 +73,8 @@ async fn wait_for_end_of_recovery(session: &Session) -> Result<(), SqlError> {
     loop {
         match in_recovery(session).await {
             Ok(false) => return Ok(()),
-            // A timeout is not an error: an earlier statement on this session may wait for a lock that replay
-            // holds until the promotion completes, and answers arrive in order.
+            // A timeout is not an error. This query may be queued behind an earlier statement, which waits
+            // for a lock that replay holds until the promotion completes.
             Ok(true) | Err(SqlError::Timeout { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -123,8 +124,8 @@ pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     flush_position(session).await
 }
 
-/// The next transaction id, in its 64-bit form. All visible transactions of earlier leaders have lower ids
-/// (`fenceXid`, §4 step 8).
+/// The 64-bit transaction id after the highest completed one. All visible transactions of earlier leaders
+/// have lower ids (`fenceXid`, §4 step 8).
 pub async fn fence_xid(session: &Session) -> Result<u64, SqlError> {
     const WHAT: &str = "read the next transaction id";
     let text: String =

@@ -1,5 +1,4 @@
-//! Quotes names and literals for SQL statements that take no parameters (DDL). Tested by
-//! `tests/servers/roles.rs`, too.
+//! Quotes names and literals for DDL, which takes no parameters. Tested by `tests/servers/roles.rs`, too.
 
 /// Why a text cannot be a PostgreSQL name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -71,8 +71,8 @@ pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<b
 
 /// Requests a promotion as `pg_ctl promote` does, with a file and a signal.
 ///
-/// The file is written only once. PostgreSQL removes it when the promotion begins, so a second copy would be
-/// left behind in the primary's data directory.
+/// The file is written only once. PostgreSQL removes it when the promotion begins, so a file that is written
+/// again would stay in the primary's data directory.
 pub struct PromotionRequest<'a>(&'a Layout);
 
 impl<'a> PromotionRequest<'a> {

@@ -53,7 +53,7 @@ SELECT format('pg_hba.conf line %s: %s', line_number, error) FROM pg_hba_file_ru
 UNION ALL
 SELECT format('pg_ident.conf line %s: %s', line_number, error) FROM pg_ident_file_mappings WHERE error IS NOT NULL";
     // `pg_file_settings` shows the same error for invalid values and for values that need a restart; only
-    // `pending_restart` tells them apart. Query `pg_file_settings` first, because that sets the flag.
+    // `pending_restart` tells them apart. Query `pg_file_settings` first, because reading it sets that flag.
     let settings = session.rows(WHAT, SETTINGS, &[]).await?;
     let (waiting, access) =
         tokio::try_join!(crate::parameters::pending_restart(session), session.rows(WHAT, ACCESS, &[]))?;

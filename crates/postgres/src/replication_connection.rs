@@ -30,8 +30,7 @@ pub struct SystemIdentity {
     pub system_identifier: u64,
     /// The timeline that the server writes or replays.
     pub timeline: Timeline,
-    /// The flush position of a primary. For a standby, the higher one of what it has received and replayed on
-    /// that timeline.
+    /// A primary's flush position, or the higher of a standby's receive and replay positions on `timeline`.
     pub flushed: Lsn,
 }
 
@@ -95,8 +94,8 @@ impl ReplicationConnection {
 /// Clears the `xmin` that a standby's feedback has left in its slot. The slot keeps its WAL.
 ///
 /// A slot with an `xmin` holds back VACUUM, even after its server has become a standby itself. PostgreSQL
-/// clears it when a standby with `hot_standby_feedback = off` streams, so this function sends what such a
-/// standby would send. It receives and confirms no WAL. The server refuses this while the slot is in use.
+/// clears the `xmin` when a standby with `hot_standby_feedback = off` streams, so this function sends what
+/// such a standby would send. It neither receives nor confirms WAL. Fails while the slot is in use.
 pub async fn release_xmin(
     layout: &Layout,
     member: Incarnation,
@@ -155,8 +154,7 @@ impl WalsenderSocket {
         let mut out = BytesMut::new();
         let start = format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {from}");
         frontend::query(&start, &mut out)?;
-        // The message "Hot standby feedback": the time, then xmin and catalog_xmin with their epochs. Zero
-        // means none.
+        // "Hot standby feedback" has the time, then xmin and catalog_xmin with their epochs. Zero means none.
         let mut feedback = BytesMut::from(&b"h"[..]);
         feedback.extend_from_slice(&[0; 24]);
         frontend::CopyData::new(feedback)?.write(&mut out);

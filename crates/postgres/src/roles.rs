@@ -1,9 +1,9 @@
 //! Creates the roles of members and of the application, and the first database. Every function is idempotent.
 //!
 //! Objects of the application that a user has dropped are not created again. A member's role may only
-//! replicate and call the functions that `pg_rewind` needs. The statements run with
-//! `synchronous_commit = local`, so run them before the gate opens, and wait until a quorum has flushed a
-//! later record (I13). Tested by `tests/servers/roles.rs`.
+//! replicate and call the functions that `pg_rewind` needs. The statements do not wait for standbys
+//! (`synchronous_commit = local`). So the caller must run them before the gate opens, and wait until a quorum
+//! has flushed a later record (I13). Tested by `tests/servers/roles.rs`.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +102,6 @@ pub async fn member_roles(session: &Session) -> Result<BTreeSet<Incarnation>, Ro
     Ok(members)
 }
 
-/// Drops the role of a removed member.
 pub async fn drop_member_role(session: &Session, member: Incarnation) -> Result<(), RolesError> {
     let name = quote_identifier(&ha::types::application_name(member))?;
     session.batch("drop a member's role", &format!("DROP ROLE IF EXISTS {name}")).await?;
@@ -144,9 +143,9 @@ pub async fn drop_roles_except(
 /// The password is applied last, so an applied password shows that everything was created. From then on, a
 /// user may drop, rename or reassign these objects. [`passwords::apply`] applies later passwords.
 ///
-/// The database `postgres` always exists, and most tools use it by default. If the application's database has
-/// this name, the application becomes its owner. That is safe, because the agent's sessions do not trust the
-/// content of that database (`session.rs`).
+/// The database `postgres` always exists, and most tools use it by default. If the application asks for this
+/// database, it becomes the owner. That is safe, because the agent's sessions do not trust the content of
+/// that database (`session.rs`).
 pub async fn ensure_application(
     session: &Session,
     application: &Application,

@@ -11,8 +11,7 @@ use ring::{digest, hmac, pbkdf2};
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).unwrap();
 
-/// Verifiers with more iterations are not checked. Users choose the number, and the largest one would take
-/// minutes.
+/// Verifiers with more iterations are not checked, because users could make a check take minutes.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// A verifier as PostgreSQL stores it: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.

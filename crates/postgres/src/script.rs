@@ -87,13 +87,11 @@ struct StatementState {
     words: Vec<String>,
     /// The previous word in lower case.
     last_word: String,
-    /// The number of open parentheses. A semicolon inside them, as in the body of a rule, does not end the
-    /// statement.
+    /// The number of open parentheses. A semicolon inside them, as in a rule, does not end the statement.
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// Set after an `E'…'` string, because a string that continues it on a later line also has backslash
-    /// escapes.
+    /// Set after an `E'…'` string, because its continuation on a later line also has backslash escapes.
     after_escapes: Option<AfterEscapes>,
 }
 
@@ -284,8 +282,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The length of the block comment at the start of `text`, including nested comments. `None` if it is not
-/// closed.
+/// The length of the block comment at the start of `text`, with nested ones; `None` if it does not end.
 fn comment_length(text: &str) -> Option<usize> {
     let (mut depth, mut at) = (0_usize, 0);
     loop {

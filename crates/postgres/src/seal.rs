@@ -86,16 +86,14 @@ pub async fn stop_receiving(
         return Err(SealError::NotInRecovery);
     }
     let mut found = found?;
-    // Start the deadline only now, because on a slow disk, writing the settings could use up the whole
-    // timeout.
+    // Start the deadline only now: on a slow disk, writing the settings could use up the whole timeout.
     let (deadline, patience) = (Deadline::after(timeout), Deadline::after(REACTION_TIME.min(timeout)));
     let mut what = "the startup process did not confirm";
     loop {
         if deadline.passed() {
             return Err(SealError::Stuck { timeout, what });
         }
-        // Signal the startup process first, so that it does not request another walreceiver when this one
-        // ends.
+        // Signal the startup process first, so that it requests no new walreceiver when the old one ends.
         if let Some(startup) = found.startup {
             signal(startup, Signal::HUP).map_err(SealError::Processes)?;
         }
@@ -119,9 +117,9 @@ pub async fn stop_receiving(
 }
 
 /// Whether all walreceivers that were requested so far are gone. Waits until the postmaster has handled these
-/// requests, and terminates its children without a title, because one of them may be a walreceiver. The rest
-/// of them are clients that are still authenticating. Processes that are forked later are ignored, so that
-/// reconnecting clients cannot delay a seal.
+/// requests. Then terminates its children that have no process title yet: each is either a new walreceiver or
+/// a client that is still authenticating. Processes that are forked later are ignored, so that reconnecting
+/// clients cannot delay a seal.
 async fn requested_receivers_are_gone(
     layout: &Layout,
     session: &Session,
@@ -153,8 +151,7 @@ async fn requested_receivers_are_gone(
     Ok(true)
 }
 
-/// Whether no walreceiver runs, according to PostgreSQL and to `/proc`. Check this again for as long as the
-/// seal holds.
+/// Whether no walreceiver runs, according to PostgreSQL and `/proc`. Keep checking while the seal holds.
 pub async fn has_no_walreceiver(
     layout: &Layout,
     session: &Session,
@@ -197,8 +194,7 @@ pub async fn find_end_of_wal(
                 }
                 left => what = left.map(|left| left.to_string()),
             }
-            // This is the end only if replay has not moved during the check and there is still no stream
-            // (§4 step 3d).
+            // `position` is the end only if replay has not moved and there is still no stream (§4 step 3d).
             if what.is_none() {
                 let again = read_wal_state(layout, session, connection, cluster_name, deadline).await?;
                 if again.replayed == Some(replayed) && again.timeline == seen.timeline && !again.streams {
@@ -249,7 +245,7 @@ async fn end_of_backlog(
 enum Unreplayed {
     /// At least one readable record.
     Record(Position),
-    /// Received bytes that may be a complete record, although none can be read.
+    /// Received bytes that may be a complete record, although `pg_waldump` finds none.
     Bytes { received: Lsn, replayed: Lsn },
 }
 
@@ -330,8 +326,8 @@ SELECT pg_last_wal_receive_lsn()::text, pg_last_wal_replay_lsn()::text,
     })
 }
 
-/// Proves that the startup process has handled the signal that it got before: it must confirm a pause of
-/// replay twice. False if it does not react. Resumes replay afterwards.
+/// Proves that the startup process has handled the preceding SIGHUP, by making it confirm a pause of replay
+/// twice. False if it does not react. Resumes replay afterwards.
 async fn confirm_pause_twice(session: &Session, deadline: Deadline) -> Result<bool, SealError> {
     let confirmed = confirm_pause(session, deadline).await? && confirm_pause(session, deadline).await?;
     resume_replay(session).await?;

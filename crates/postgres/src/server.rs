@@ -64,9 +64,8 @@ impl StartCommand {
     }
 }
 
-/// Removes the lock files of an earlier server, whose process ids may belong to other processes now, and
-/// restores modes. The caller must hold the volume's lock and know that no process of the earlier server is
-/// left.
+/// Restores directory modes and removes an earlier server's lock files, whose process ids may have been
+/// reused. The caller must hold the volume's lock and know that no process of the earlier server is left.
 pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
     layout.prepare()?;
     durable::remove(&layout.data().join("postmaster.pid"))?;

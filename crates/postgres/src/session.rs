@@ -33,8 +33,7 @@ pub enum ConnectError {
     /// No process listens on the socket: the server is down, or is at the very start or end of its run.
     #[error("nobody listens on the socket")]
     Refused(#[source] io::Error),
-    /// The server runs but does not accept connections, because it is starting, recovering or stopping
-    /// (SQLSTATE 57P03).
+    /// The server accepts no connections, because it is starting, recovering or stopping (SQLSTATE 57P03).
     #[error("the server does not accept connections yet or any more: {0}")]
     Starting(String),
     /// No answer in time. This proves nothing about the server.
@@ -76,8 +75,7 @@ pub struct Session {
     client: Client,
     driver: JoinHandle<()>,
     timeout: Duration,
-    /// The number of statements that have failed, that have no answer yet, or whose caller has stopped
-    /// waiting.
+    /// The number of statements that have failed, have no answer yet, or were abandoned by their caller.
     unconfirmed: AtomicUsize,
     /// Every query that this session has run, with its prepared statement once it has one.
     statements: Mutex<HashMap<&'static str, Option<Statement>>>,
@@ -105,8 +103,7 @@ impl Default for SessionOptions<'_> {
 }
 
 impl Session {
-    /// Connects to the member's own server. `timeout` is the timeout of the connection and of each later
-    /// statement.
+    /// Connects to the member's own server. `timeout` applies to connecting and to each later statement.
     pub async fn open(layout: &Layout, timeout: Duration) -> Result<Self, ConnectError> {
         let options = SessionOptions { statement_timeout: timeout, ..SessionOptions::default() };
         Self::open_with(layout, timeout, options).await
@@ -183,7 +180,7 @@ impl Session {
         !self.is_closed() && self.unconfirmed.load(Ordering::Acquire) == 0
     }
 
-    /// Changes the timeout of later statements.
+    /// Changes the client-side timeout of later statements.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -220,8 +217,8 @@ impl Session {
         self.run_with_timeout(what, answer).await
     }
 
-    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. On its first
-    /// use, a query is prepared only if `at_once` is set; skipping that saves a round trip.
+    /// Returns a prepared statement for a repeated query, so that PostgreSQL plans it only once. On a query's
+    /// first use, returns `None` to save a round trip, unless `at_once` is set.
     async fn prepared(
         &self,
         sql: &'static str,
@@ -251,8 +248,7 @@ impl Session {
         column(what, &self.row(what, sql, parameters).await?, 0)
     }
 
-    /// Runs statements without parameters, such as DDL. Quote their names and literals with
-    /// [`crate::quoting`].
+    /// Runs statements without parameters, such as DDL. Quote names and literals with [`crate::quoting`].
     pub async fn batch(&self, what: &'static str, sql: &str) -> Result<(), SqlError> {
         self.run_with_timeout(what, self.client.batch_execute(sql)).await
     }
@@ -270,7 +266,7 @@ impl Session {
         what: &'static str,
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, SqlError> {
-        // If this future is dropped, the statement stays counted.
+        // If this future is dropped, the statement stays unconfirmed.
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
         match tokio::time::timeout(self.timeout, work).await {
             Ok(Ok(value)) => {

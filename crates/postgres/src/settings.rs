@@ -77,8 +77,8 @@ pub struct ServerSettings {
 }
 
 impl ServerSettings {
-    /// Writes the files that have changed. True if there were any. Call this before every reload, and before
-    /// every start, because a rewind or a clone has copied the files of the upstream.
+    /// Writes the files that have changed. True if there were any. Call this before every reload. Also call
+    /// it before every start, because a rewind or a clone may have copied the upstream's files.
     pub async fn write(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
@@ -100,7 +100,7 @@ impl ServerSettings {
         write_files(layout, files, durable::replace_if_changed).await
     }
 
-    /// Writes only `pg_hba.conf` and `pg_ident.conf`. Like [`ServerSettings::write_protocol`], it does not flush.
+    /// Writes only `pg_hba.conf` and `pg_ident.conf`, without flushing (see [`Self::write_protocol`]).
     pub async fn write_hba(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("pg_ident.conf", self.hba.render_ident()), ("pg_hba.conf", self.hba.render())];
         write_files(layout, files, durable::replace_if_changed).await

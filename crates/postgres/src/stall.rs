@@ -1,8 +1,8 @@
 //! Waits for work of any duration, until it finishes or stalls.
 //!
 //! A fixed timeout would abort healthy work on a large database or a slow disk. So the wait ends only when a
-//! progress counter has not changed for a while; that time is called the *patience*. A long gap between two
-//! samples counts as only two seconds, because the whole machine may have been suspended.
+//! progress counter has not changed for a while; that time is called the *patience*. A gap between two
+//! samples counts as at most two seconds, because the whole machine may have been suspended.
 
 use std::time::Duration;
 

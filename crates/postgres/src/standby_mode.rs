@@ -54,8 +54,7 @@ pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> 
     .await
 }
 
-/// How long after its session has ended a statement may still take effect, because the server had read it
-/// already.
+/// A statement that the server has already read may take effect this long after its session has ended.
 const LATE_STATEMENT_DELAY: Duration = Duration::from_millis(100);
 
 const RESUME: &str = "\

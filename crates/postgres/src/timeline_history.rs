@@ -12,8 +12,7 @@ use ha::{Lsn, Timeline};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fork {
     pub timeline: Timeline,
-    /// The position at which the next timeline forked off: the first LSN that does not belong to this
-    /// ancestor.
+    /// The position at which the next timeline forked off: the first LSN that is not on this ancestor.
     pub at: Lsn,
 }
 

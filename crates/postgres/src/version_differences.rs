@@ -19,8 +19,7 @@ pub fn alter_system_can_be_refused(major: Major) -> bool {
     major >= Major(17)
 }
 
-/// Whether `wal_sender_shutdown_timeout` exists, with which a clean stop can end although standbys lack some
-/// WAL (P23).
+/// Whether `wal_sender_shutdown_timeout` exists, which lets a clean stop end while standbys lack WAL (P23).
 pub fn stop_can_leave_standbys_behind(major: Major) -> bool {
     major >= Major(19)
 }

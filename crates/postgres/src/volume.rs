@@ -26,7 +26,6 @@ impl VolumeSpace {
     }
 }
 
-/// The size of the write-ahead log in bytes.
 pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
     bytes_below(&layout.wal())
 }

@@ -102,8 +102,7 @@ mod tests {
     fn p23_a_record_ends_behind_page_headers_and_padding() {
         // The record fits into its page, so only padding is added.
         assert_eq!(size().record_end(Lsn(0x0100_0028), 114), Lsn(0x0100_00A0));
-        // The record ends exactly with its page, so the end is the first byte of the next page, before the
-        // header.
+        // The record fills its page exactly, so it ends at the start of the next page, before the header.
         assert_eq!(size().record_end(Lsn(PAGE - 64), 64), Lsn(PAGE));
         // The record crosses a page boundary, which adds a short header.
         assert_eq!(size().record_end(Lsn(PAGE * 3 - 8), 30), Lsn(PAGE * 3 + 24 + 24));

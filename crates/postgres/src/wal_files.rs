@@ -14,8 +14,8 @@ use crate::wal::SegmentSize;
 /// Finds the first position from which WAL is present without a gap up to `flushed`. `None` if the segment of
 /// `flushed` is missing.
 ///
-/// The timeline does not matter, because files of older timelines have the WAL before a promotion. Files
-/// above `flushed` are recycled ones without content.
+/// The timeline does not matter, because WAL from before a promotion is in the files of older timelines.
+/// Files above `flushed` are recycled ones without content.
 pub async fn find_first_position(
     layout: &Layout,
     segment: SegmentSize,

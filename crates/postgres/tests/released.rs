@@ -1,5 +1,4 @@
-//! Tests that the files which released versions wrote to a member's volume are still found and read without
-//! loss.
+//! Tests that files which released versions wrote to a member's volume are still found and fully read.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -18,8 +18,8 @@ use crate::process_work::ProcessWork;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// Multiplies the stall timeout until the first byte arrives. Before that, the source writes a checkpoint and
-/// adds up its file sizes, and this side cannot see that progress.
+/// The stall timeout is this many times longer until the first byte arrives, because the source first writes
+/// a checkpoint and adds up its file sizes, without visible progress.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +68,7 @@ pub async fn fetch_clone(
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
     let sample = |pid| match (copied.load(Ordering::Relaxed), total.load(Ordering::Relaxed)) {
         (0, _) => Sample { position: Some(0), patience: patience * STARTUP_PATIENCE_FACTOR },
-        // Measure only the program itself, because its child process receives WAL even if the copy has
-        // stalled.
+        // Leave out the program's child, which keeps receiving WAL even if the copy has stalled.
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
@@ -146,8 +145,8 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
     .await
 }
 
-/// Removes a data directory that has nothing that the leader lacks. It is renamed first, so that a crash
-/// never leaves a half-removed data directory. The next call removes what a crash left under the new name.
+/// Removes a data directory without diverged WAL. The directory is renamed first, so that a crash never
+/// leaves a half-removed data directory. The next call removes what a crash left under the new name.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
     let (data, replaced) = (layout.data(), layout.replaced_data());
     durable::run_off_thread(&data.clone(), move || {

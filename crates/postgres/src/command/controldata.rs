@@ -71,18 +71,17 @@ pub struct ControlData {
     pub segment: SegmentSize,
     pub checksums: bool,
     pub wal_log_hints: bool,
-    /// The last primary's values of the parameters that must not be lower on a standby, by parameter name
-    /// (P19).
+    /// The last primary's values of the parameters that must not be lower on a standby, by name (P19).
     pub standby_floors: BTreeMap<String, u64>,
 }
 
 impl ControlData {
     /// The timeline to which the next start recovers.
     ///
-    /// A promotion is complete once its end-of-recovery record is written, which the control file shows as
-    /// the minimum recovery end. The first checkpoint on the new timeline may come minutes later. This
-    /// returns the higher of the two timelines, as PostgreSQL's crash recovery does.
-    /// `tests/servers/planted_files.rs` tests a crash before and after that record.
+    /// A promotion is complete once its end-of-recovery record is written. The minimum recovery end then has
+    /// the new timeline, but the latest checkpoint may have the old one for minutes. So this returns the
+    /// higher of the two, as PostgreSQL's crash recovery does. `tests/servers/planted_files.rs` tests a crash
+    /// before and after that record.
     pub fn reached(&self) -> Timeline {
         self.minimum_recovery_end.map_or(self.timeline, |minimum| minimum.timeline.max(self.timeline))
     }
@@ -96,7 +95,6 @@ pub enum ControlDataError {
     Field { field: &'static str, value: Option<String> },
 }
 
-/// Reads the control file. The server may be running.
 pub async fn read(
     binaries: &Binaries,
     data: &Path,

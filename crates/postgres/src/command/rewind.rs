@@ -170,8 +170,7 @@ pub async fn finish_recovery(
     let signal = layout.standby_signal();
     durable::run_file_work_in_order(&signal.clone(), move || durable::remove(&signal)).await?;
     let sample = |pid| Sample::of_program(pid, patience);
-    // Without `standby.signal` and with an empty stdin, the server replays all WAL, writes a checkpoint and
-    // exits.
+    // Without `standby.signal` and with an empty stdin, the server replays all WAL, checkpoints and exits.
     PgProgram::new(binaries.program("postgres"))
         .arg("--single")
         .option("-D", layout.data())

@@ -18,9 +18,9 @@ use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
-/// How many bytes before a position `pg_waldump` starts to read. It validates each record against the
-/// previous one, so with an earlier record it cannot mistake stale content of a recycled segment for WAL. If
-/// a long record covers these bytes, reading starts even earlier.
+/// How many bytes before a position `pg_waldump` starts to read. It needs an earlier record to validate the
+/// wanted one against; otherwise it could mistake stale content of a recycled segment for WAL. If no record
+/// starts within these bytes, reading starts even earlier.
 const RUN_UP: u64 = 16 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -92,8 +92,8 @@ impl WalReader {
         }
     }
 
-    /// Reads from `from` on and finds the first record at or after `position`. Also returns whether an
-    /// earlier record was read, against which `pg_waldump` has validated it.
+    /// Starts reading at `from` and finds the first record at or after `position`. Also returns whether
+    /// `pg_waldump` has validated that record against an earlier one.
     async fn first_record(
         &self,
         position: Position,
@@ -165,8 +165,8 @@ impl WalReader {
         Ok(there.then_some(before))
     }
 
-    /// Finds the end of WAL quickly, by reading only from the segment of the last received position on.
-    /// `None` if no record starts in that segment before `received`.
+    /// Finds the end of WAL quickly, by starting to read at the segment of the last received position. `None`
+    /// if no record starts in that segment before `received`.
     pub async fn end_near(&self, received: Position, timeout: Duration) -> Result<Option<Lsn>, WalReadError> {
         let from = self.segment.start(received.lsn);
         let read = self.range(received.timeline, from, timeout).await?;
@@ -209,8 +209,7 @@ impl WalReader {
         Ok(parse_range(&String::from_utf8_lossy(&finished.stdout)))
     }
 
-    /// Builds the `pg_waldump` command that reads all consecutive files from `from` on. `None` if there are
-    /// none.
+    /// Builds the command that reads all consecutive files, starting at `from`. `None` if there are none.
     fn program(
         &self,
         timeline: Timeline,
@@ -309,7 +308,7 @@ impl WalReader {
         read.is_ok() && length >= 24 && self.segment.record_end(start, length) > received
     }
 
-    /// Lists later timelines that have files at or after `position`, on which WAL may continue.
+    /// Lists the later timelines on which WAL may continue: those with files at or after `position`.
     pub fn later_timelines(&self, position: Position) -> std::io::Result<BTreeSet<Timeline>> {
         let first = self.segment.segment(position.lsn);
         let segments = self.list_segments()?.into_iter();
@@ -349,8 +348,7 @@ fn parse_range(text: &str) -> Option<(Lsn, Lsn)> {
     Some((start.parse().ok()?, end.parse().ok()?))
 }
 
-/// Parses `rmgr: XLOG  len (rec/tot):  114/  114, tx: 0, lsn: 0/01000028, prev 0/00000000, desc:
-/// CHECKPOINT_SHUTDOWN …`
+/// Parses `rmgr: XLOG  len (rec/tot):  114/  114, tx: 0, lsn: 0/01000028, prev 0/00000000, desc: …`.
 fn parse_record(line: &str, segment: SegmentSize) -> Option<WalRecord> {
     let rest = line.strip_prefix("rmgr: ")?;
     let (manager, rest) = rest.split_once("len (rec/tot):")?;

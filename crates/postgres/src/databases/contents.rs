@@ -2,8 +2,8 @@
 //!
 //! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. A
 //! trusted extension is created with the owner's rights. The script of an untrusted extension runs as the
-//! superuser and may use any object in its schema, so that schema must belong to the superuser, unless the
-//! resource names a schema. Tested by `tests/servers/databases.rs`.
+//! superuser and may use any object in its schema. So that schema must belong to the superuser, unless the
+//! resource itself names the schema. Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const EXTENSIONS: &str = "extensions";
 /// The schema for trusted extensions, and the only one whose tables the grants cover.
 const PUBLIC: &str = "public";
 
-/// Means all roles in `GRANT`, even if it is quoted. No real role can have this name.
+/// In `GRANT`, this name means all roles, even if it is quoted. No real role can have it.
 const ALL_ROLES: &str = "public";
 
 /// After this many consecutive crashes while creating an extension, the extension is not tried again.
@@ -57,8 +57,7 @@ pub enum Access {
 }
 
 /// Creates missing extensions, and applies the changes to the resource's grants since the last call.
-/// `session` must be connected to the database itself, which [`super::ensure_database`] has created for
-/// `uid`.
+/// `session` must be connected to the database that [`super::ensure_database`] has created for `uid`.
 pub async fn ensure_contents(
     session: &Session,
     uid: &str,
@@ -77,7 +76,7 @@ pub async fn ensure_contents(
         }
         count_attempts(session, uid, database, |begun| *begun.entry(name.clone()).or_default() += 1).await?;
         let outcome = session.batch("create an extension", &make).await;
-        // PostgreSQL did not crash if this write succeeds, so reset the count even after an error.
+        // Reset the count even after an error: only crashes count, and after a crash this write fails.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
         outcome?;
@@ -146,16 +145,14 @@ async fn creation_statement(
     let schema_clause = schema_clause.map(|schema| format!(" SCHEMA {schema}")).unwrap_or_default();
     let make = format!("CREATE EXTENSION IF NOT EXISTS {}{schema_clause}", quote_identifier(name)?);
     Ok(Some(if trusted {
-        // `SET LOCAL` ends with the transaction, so that the session has the superuser's rights again in any
-        // case.
+        // With `SET LOCAL`, the session is the superuser again after the transaction, even if that fails.
         format!("SET LOCAL ROLE {}; {make}", quote_identifier(&owner)?)
     } else {
         make
     }))
 }
 
-/// Creates the schema for untrusted extensions. All roles may use its objects, but only superusers can add
-/// any.
+/// Creates the schema for untrusted extensions. All roles may use its objects; only superusers can add any.
 async fn ensure_extensions_schema(session: &Session) -> Result<(), DatabasesError> {
     const WHAT: &str = "find the schema of extensions";
     const QUERY: &str =
@@ -224,8 +221,8 @@ fn grant_statements(owner: &str, role: &str, access: Access) -> Result<Vec<Strin
     ])
 }
 
-/// Statements that revoke all rights of a role. They skip objects that the role owns, because it would lose
-/// its owner's rights on them. `PUBLIC` keeps `USAGE` on the schema, which PostgreSQL grants by default.
+/// Statements that revoke all rights of a role. They skip the role's own objects, because it would lose its
+/// access to them. `PUBLIC` keeps `USAGE` on the schema, which PostgreSQL grants by default.
 async fn revoke_statements(
     session: &Session,
     owner: Option<&str>,

@@ -1,10 +1,9 @@
-//! Records which role or database belongs to which resource, as JSON in the comment of a role that cannot log
-//! in.
+//! Records which role or database belongs to which resource, as JSON in the comment on a `NOLOGIN` role.
 //!
-//! This comment is replicated, and changes in the same transaction as the objects. Comments on the objects
-//! themselves belong to users, and a table would show up in their dumps. `pg_dumpall` copies the comment to
-//! other clusters, so the registry includes the system identifier of its own cluster. Every role can read the
-//! comment, so it must contain nothing that allows guessing passwords offline.
+//! This comment is replicated, and changes in the same transaction as the objects. Other places do not fit:
+//! comments on the objects belong to users, and a table would show up in users' dumps. `pg_dumpall` copies
+//! the comment to other clusters, so the registry includes the system identifier of its own cluster. Every
+//! role can read the comment, so it must contain nothing that allows guessing passwords offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +43,7 @@ pub(super) struct RegistryEntry {
     /// The memberships that were granted for the resource.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The owner that the database was created with or, once there are `grants`, the owner whose future
-    /// tables they cover.
+    /// The owner whose future tables `grants` cover. Without grants, the database's intended owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.
@@ -100,8 +98,7 @@ impl Registry {
         salt.is_some() && self.objects.values().filter(of_role).any(|entry| entry.password == salt)
     }
 
-    /// Records that the object belongs to this resource and to no other. Does not write if that is recorded
-    /// already.
+    /// Records that the object belongs to this resource and to no other. Writes only if that is a change.
     pub(super) async fn claim(
         &mut self,
         session: &Session,
@@ -120,7 +117,8 @@ impl Registry {
     }
 
     /// Records that the resource has no object. Writes even if the entry is already gone, because the commit
-    /// that removed it may not have reached a standby. Waiting for a later commit proves that it has.
+    /// that removed it may not have reached a standby. A standby that acknowledges the new write also has the
+    /// earlier commit.
     pub(super) async fn forget(&mut self, session: &Session, uid: &str) -> Result<(), DatabasesError> {
         self.objects.remove(uid);
         if self.role_exists { self.write(session).await } else { Ok(()) }

@@ -36,8 +36,7 @@ pub(super) fn keep(
     let mut segments = diverged(&wal, size, fork)?;
     let Some(first) = segments.first().map(|s| (s.timeline, s.start)) else { return Ok(None) };
     if fork.is_none() {
-        // Without a known fork, copy the newest segments first, because they are the most likely to have
-        // diverged.
+        // Without a known fork, copy the newest segments first: they are the most likely to have diverged.
         segments.reverse();
     }
     let histories = histories(&wal, fork)?;
@@ -131,8 +130,7 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
-/// Whether the file starts with a page of the segment at `start`. A recycled or preallocated segment does
-/// not.
+/// Whether the file starts with a page of the segment at `start`, unlike a recycled or preallocated file.
 fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
     let mut header = [0; 16];
     match File::open(path)?.read_exact(&mut header) {

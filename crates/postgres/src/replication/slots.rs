@@ -1,8 +1,8 @@
 //! Manages one physical replication slot for each member, on every member that can become the leader.
 //!
-//! It never drops a slot that is in use or that a user has created. No member streams from the slots on a
-//! standby, so the agent advances them; otherwise they would retain WAL forever. An unused slot must not hold
-//! back VACUUM. Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
+//! This module never drops a slot that is in use or that a user has created. No member streams from the slots
+//! on a standby, so the agent advances them; otherwise they would retain WAL forever. An unused slot must not
+//! hold back VACUUM. Tested by `tests/servers/members.rs` and `tests/servers/slots.rs`.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Whether PostgreSQL has invalidated the slot, because its WAL exceeded `max_slot_wal_keep_size`. Such a
-    /// slot is useless.
+    /// Whether PostgreSQL has invalidated the slot because its WAL exceeded `max_slot_wal_keep_size`.
     pub fn is_lost(&self) -> bool {
         self.status.as_deref() == Some("lost")
     }
@@ -82,8 +81,7 @@ pub struct Dropped {
     pub in_use: BTreeSet<Incarnation>,
 }
 
-/// Drops the unused slots `m_…` of members not in `members`. Keeps logical slots and those of clones and
-/// users.
+/// Drops the unused slots `m_…` of members not in `members`. Keeps logical, clones' and users' slots.
 ///
 /// `members` must include every member of every electorate in the record, and all members that are about to
 /// join, because a member that loses its slot may have to be cloned again.

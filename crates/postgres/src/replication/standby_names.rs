@@ -1,8 +1,8 @@
 //! Changes `synchronous_standby_names` and proves that the new value is in effect (rule 7a, I7, P5).
 //!
 //! `SHOW` is no proof, because backends decide whether to wait by a flag in shared memory that only the
-//! checkpointer updates. The proof is a commit that is *seen* waiting. It is needed whenever commits did not
-//! wait before the change. Tested by `tests/servers/standby_names.rs`.
+//! checkpointer updates. The proof is a commit that is *seen* waiting. This proof is needed whenever commits
+//! did not wait before the change. Tested by `tests/servers/standby_names.rs`.
 
 use std::time::Duration;
 
@@ -70,8 +70,7 @@ async fn write_names(
 /// Proves that commits wait, by making a commit and seeing it in the wait event `SyncRep`. The names must be
 /// the placeholder, which no standby satisfies.
 ///
-/// The session of that commit is terminated afterwards, so the commit stays local and is never acknowledged
-/// (P4).
+/// The commit's session is then terminated, so the commit stays local and is never acknowledged (P4).
 pub async fn prove_commits_wait(
     layout: &Layout,
     session: &Session,

@@ -19,7 +19,7 @@ pub struct WalsenderRow {
     pub address: Option<String>,
     /// `startup`, `catchup`, `streaming`, `backup`, `stopping`.
     pub state: String,
-    /// The last position that was sent to it; `None` if unknown.
+    /// The last position that was sent to the standby; `None` if unknown.
     pub sent: Option<Lsn>,
     /// The last position that the standby has flushed; `None` if unknown (P14).
     pub flushed: Option<Lsn>,

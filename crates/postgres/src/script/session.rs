@@ -22,9 +22,8 @@ use crate::settings::SUPERUSER;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// Keeps statements and their errors out of the server's log (even those that libraries such as
-/// `auto_explain` write), out of `pg_stat_statements`, and out of the postmaster's message about a crashed
-/// process.
+/// Keeps statements and their errors out of `pg_stat_statements` and out of the server's log. That includes
+/// the messages of libraries such as `auto_explain`, and the postmaster's message about a crashed process.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
      -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=fatal -c log_statement=none \
      -c track_activities=off -c pg_stat_statements.track=none";
@@ -68,7 +67,6 @@ pub struct ScriptSession {
 }
 
 impl ScriptSession {
-    /// Connects to the member's own server.
     pub async fn open(layout: &Layout, database: &str, timeout: Duration) -> Result<Self, RunError> {
         tokio::time::timeout(timeout, Self::connect(layout, database))
             .await
@@ -94,8 +92,7 @@ impl ScriptSession {
         }
     }
 
-    /// The backend's process id, to measure the script's progress
-    /// ([`crate::process_work::ProcessWork::of_session`]).
+    /// The backend's pid, to measure progress with [`crate::process_work::ProcessWork::of_session`].
     pub fn process(&self) -> i32 {
         self.process
     }

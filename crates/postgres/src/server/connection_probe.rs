@@ -58,8 +58,8 @@ pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
 }
 
 /// Waits until the postmaster has also started every process that its children requested before this call. It
-/// may accept one more connection before it starts such a process, but not two, so this probes twice. False
-/// without both answers within `timeout`.
+/// may accept at most one connection before it starts such a process, so this probes twice. False without
+/// both answers within `timeout`.
 ///
 /// Both connections are opened at once, since the postmaster accepts them one at a time anyway. The backends
 /// that answered them have exited when this returns.

@@ -16,8 +16,7 @@ use crate::session::{ConnectError, Session, SqlError, column, lsn_column};
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
-    /// No process listens on the socket. Backends may still be running, which only the supervisor can tell
-    /// (P7).
+    /// No process listens on the socket. Only the supervisor knows whether backends still run (P7).
     NotListening,
     /// The server runs but does not accept connections.
     Starting {
@@ -33,8 +32,7 @@ pub enum Observation {
 /// A server in recovery that accepts connections, so its data is consistent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedStandby {
-    /// The start time of the postmaster in Unix microseconds, which distinguishes one run of PostgreSQL from
-    /// the next.
+    /// The start time of the postmaster in Unix microseconds, which identifies this run of PostgreSQL.
     pub started: i64,
     /// The replayed timeline.
     pub timeline: Timeline,
@@ -66,15 +64,13 @@ pub struct ObservedPrimary {
     /// The control file's timeline (P22).
     pub control_timeline: Timeline,
     pub flushed: Lsn,
-    /// The result of `SHOW synchronous_standby_names`. It does not prove that these names are in effect
-    /// (rule 7a).
+    /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (rule 7a).
     pub names_shown: String,
     /// The number of client sessions, without the agent's.
     pub clients: i64,
     pub walsenders: Vec<WalsenderRow>,
 }
 
-/// Observes one server repeatedly over one session.
 #[derive(Debug)]
 pub struct Prober {
     layout: Layout,

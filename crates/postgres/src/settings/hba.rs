@@ -1,9 +1,9 @@
 //! Renders `pg_hba.conf` and `pg_ident.conf`, which decide who may connect and as which role.
 //!
-//! The file depends on the gate. While the gate is closed, only the agent and replicating members are
-//! admitted (§4 step 6, I13). Replication always needs a certificate of this cluster (I10), and the superuser
-//! needs its password over the network. Users' lines come after the agent's. Connections are refused with
-//! `reject` lines, so that clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
+//! While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
+//! Replication always needs a certificate of this cluster (I10), and the superuser needs its password over
+//! the network. Users' lines come after the agent's. Connections are refused with `reject` lines, so that
+//! clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -50,8 +50,7 @@ pub struct HbaLineError {
 }
 
 impl HbaLine {
-    /// Checks that the text is one line of a known type. `pg_hba_file_rules` shows whether PostgreSQL accepts
-    /// the rest.
+    /// Checks that the text is one line of a known type. Other errors show up in `pg_hba_file_rules`.
     pub fn new(text: &str) -> Result<Self, HbaLineError> {
         let line = || text.trim_end_matches([' ', '\t']).to_owned();
         hba::check(text).map_err(|why| HbaLineError { line: line(), why })?;
@@ -156,8 +155,7 @@ impl Hba {
         out
     }
 
-    /// Renders `pg_ident.conf`. It has one line for each member, because PostgreSQL 15 has no patterns for
-    /// role names.
+    /// Renders `pg_ident.conf`. Each member needs a line, because PostgreSQL 15 has no role name patterns.
     pub fn render_ident(&self) -> String {
         let mut out = String::from("# Rendered by the agent; edits are lost.\n");
         // Writing to a String cannot fail.
@@ -173,8 +171,8 @@ impl Hba {
     }
 }
 
-/// Quotes a name. Returns an empty name, which matches nothing, if the text starts with a slash (a regular
-/// expression even in quotes) or contains a control character (which could end the line).
+/// Quotes a name. A leading slash would start a regular expression even in quotes, and a control character
+/// could end the line. So such a name is replaced with the empty name, which matches nothing.
 fn quote(text: &str) -> String {
     if text.starts_with('/') || text.chars().any(char::is_control) {
         return "\"\"".to_owned();

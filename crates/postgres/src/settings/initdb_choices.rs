@@ -3,8 +3,8 @@
 //!
 //! [`super::ServerSettings::write`] replaces that file, so the values are kept in another file of the data
 //! directory. Clones and rewinds copy it, so that all members have the same values. An older data directory
-//! without this file keeps PostgreSQL's built-in values, because its indexes on `to_tsvector(text)` were
-//! built with them (decision 31). Tested by `tests/servers/stock.rs`, too.
+//! without this file keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)` were built with
+//! them (decision 31). Tested by `tests/servers/stock.rs`, too.
 
 use std::path::Path;
 

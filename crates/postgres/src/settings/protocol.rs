@@ -62,13 +62,12 @@ pub struct Protocol {
     pub wal_level: WalLevel,
     /// The standbys for which a commit waits. [`Names::Unknown`] cannot be rendered.
     pub names: Names,
-    /// This member's incarnation, which determines its application name and the name of its slot on the
-    /// upstream.
+    /// Determines this member's application name and the name of its slot on the upstream.
     pub incarnation: Incarnation,
     /// The server to stream from. `None` makes `primary_conninfo` empty, as for a sealed member.
     pub upstream: Option<UpstreamServer>,
     pub archive: ArchiveMode,
-    /// Minimum values of a standby, from its control file (P19).
+    /// The lowest parameter values with which this standby can replay its WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
 }
 
@@ -192,8 +191,7 @@ impl Protocol {
     }
 }
 
-/// Truncates `cluster_name` to 63 bytes, as PostgreSQL does, so that the server shows the value that was
-/// written.
+/// Truncates `cluster_name` to 63 bytes, as PostgreSQL does, so that `SHOW` matches the rendered value.
 fn truncate_name(name: &str) -> &str {
     let mut end = name.len().min(63);
     while !name.is_char_boundary(end) {

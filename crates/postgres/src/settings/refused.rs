@@ -1,7 +1,6 @@
 //! Refuses parameters that users must not set, and values that are too low.
 //!
-//! The lists of these parameters are in the crate `parameters`, because the API's admission rules use them
-//! too.
+//! These parameters are listed in the crate `parameters`, because the API's admission rules need them too.
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParameterRefusal {

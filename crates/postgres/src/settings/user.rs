@@ -95,9 +95,8 @@ impl UserParameters {
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover, so they cannot be created unless the user lists the
-        // allowed output plugins. Before PostgreSQL 19, `wal_level = replica` already prevents them.
-        // `REPACK (CONCURRENTLY)` is not affected.
+        // Logical slots do not survive a failover, so prevent them unless the user lists output plugins.
+        // Before PostgreSQL 19, `wal_level = replica` already does that. `REPACK (CONCURRENTLY)` still works.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

@@ -1,8 +1,7 @@
-//! Writes ("plants") extra history files, so that a promotion chooses the timeline T that the record names
-//! (P11, I11).
+//! Writes ("plants") extra history files, so that a promotion chooses the record's timeline T (P11, I11).
 //!
 //! PostgreSQL promotes to the first timeline id that has no history file. So this module writes a history
-//! file forevery missing id from the current timeline + 1 to T − 1. Each one has the history of the current
+//! file for every missing id from the current timeline + 1 to T − 1. Each one has the history of the current
 //! timeline and a fork at the end of the member's WAL. The member's promise must list the files before they
 //! are written. Unless the promotion to T has completed, they must be removed before the server starts or
 //! streams again. Tested by `tests/servers/lifecycle.rs`, too.
@@ -54,8 +53,7 @@ pub enum PlantError {
 /// Limits the number of planted files, because every standby fetches each of them.
 pub const MAX_PLANTED: u32 = 10_000;
 
-/// The ids for which files are needed for a promotion from `current` to `target`. Store them in the promise
-/// first.
+/// The timelines to plant for a promotion from `current` to `target`. Store them in the promise first.
 pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timeline>, PlantError> {
     if target <= current {
         return Err(PlantError::NotAbove { current, target });
@@ -67,8 +65,7 @@ pub fn plan(wal: &Path, current: Timeline, target: Timeline) -> Result<Vec<Timel
     if wal.join(file_name(target)).exists() {
         return Err(PlantError::Taken(target));
     }
-    // Skip files that exist, because they came from an earlier leader. They fill the gap and must not be
-    // removed later.
+    // Skip existing files: they come from an earlier leader and must not be removed with the planted ones.
     Ok((current.0 + 1..target.0).map(Timeline).filter(|t| !wal.join(file_name(*t)).exists()).collect())
 }
 
@@ -129,8 +126,8 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
 /// [`ControlData::reached`](crate::command::controldata::ControlData::reached) is above the planted
 /// timelines.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
-    // Remove the history files first, lowest id first, so that a startup process never finds the highest one
-    // without its segment.
+    // Remove the history files before the segment, so that a startup process never finds the highest planted
+    // timeline without its segment. Start at the lowest id, so that it cannot pick a lower one.
     for timeline in planted {
         durable::remove(&wal.join(file_name(*timeline)))?;
     }

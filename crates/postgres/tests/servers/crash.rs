@@ -51,8 +51,7 @@ fn crash_after<T>(work: impl Future<Output = T>, waits: usize) -> Option<T> {
 /// `cargo xtask test postgres --all` sets this variable to crash after every step instead of a sample.
 const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 
-/// The most steps that one operation may take. It is high because a promotion on a busy disk polls every
-/// 2 ms.
+/// The most steps that one operation may take. A promotion on a busy disk needs many: it polls every 2 ms.
 const MAX_STEPS: usize = 5000;
 
 /// Yields the numbers of steps after which to crash. The gaps between them grow, because late steps only
@@ -248,8 +247,7 @@ each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timel
     assert_eq!(history.fork_of(end.timeline), Some(end.lsn));
 });
 
-/// Returns a killed former primary with diverged WAL, the new leader, the fork, and the end of the diverged
-/// WAL.
+/// Returns a killed former primary, the new leader, the fork, and the end of the diverged WAL.
 async fn diverged_pair(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Lsn) {
     let (mut one, mut two) = PgMember::synchronous_pair(lab).await;
     one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;

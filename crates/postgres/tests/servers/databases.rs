@@ -213,8 +213,7 @@ async fn apply_contents(member: &PgMember, contents: &DatabaseContents) -> Resul
     ensure_contents(&member.session_in("shop").await, "d", "shop", contents).await
 }
 
-/// Creates the database `shop` with one table, and the role `reader` without rights on it. Returns a session
-/// in `shop`.
+/// Creates the role `reader` without rights, and the database `shop` with one table. Connects to `shop`.
 async fn with_reader(member: &PgMember) -> Session {
     let session = member.session().await;
     create_shop(&session).await;

@@ -27,8 +27,7 @@ each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
     assert!(one.ends_within(TIMEOUT).await);
 });
 
-/// A primary, a healthy standby, a standby with a frozen walreceiver, and the pids of the two standbys'
-/// walsenders.
+/// A primary, a healthy standby, a standby with a frozen walreceiver, and the pids of both walsenders.
 struct FrozenCluster {
     one: PgMember,
     two: PgMember,
@@ -52,8 +51,8 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     FrozenCluster { one, two, three, good, frozen }
 }
 
-// The agent's stop relies on this: it watches the walsenders and the control file, and then kills the
-// remaining processes (`crates/agent/src/driver/act/stop.rs`).
+// The agent's stop relies on this behavior: it watches the walsenders and the control file, and then kills
+// the remaining processes (`crates/agent/src/driver/act/stop.rs`).
 each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended, async |lab| {
     let FrozenCluster { mut one, mut two, good, frozen, three: _three } =
         frozen(&lab, "CREATE TABLE public.t (x int)").await;
@@ -65,8 +64,7 @@ each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended,
         lab.binaries.major() >= postgres::Major(18),
         "since 18, the checkpointer waits for all walsenders"
     );
-    // The walsender ends once its standby has flushed the last record. By then the control file shows the
-    // shutdown.
+    // The walsender ends once its standby has flushed the last record, after the control file is updated.
     let control = one.control().await;
     assert_eq!(control.state, ClusterState::ShutDown);
     assert!(is_alive(frozen) && !one.ends_within(Duration::ZERO).await, "nobody waits for the frozen one");

@@ -1,5 +1,4 @@
-//! Tests when standbys need planted history files after a promotion, and when the files must be removed
-//! (P11).
+//! Tests when standbys need planted history files after a promotion, and when to remove the files (P11).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,6 @@ async fn planted(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Vec<Timelin
     (two, three, end, planned)
 }
 
-/// Makes `three` stream from `two`.
 async fn admit_and_follow(three: &mut PgMember, two: &mut PgMember) {
     two.admit(three.incarnation).await;
     three.follow(two).await;
@@ -48,8 +46,7 @@ async fn wait_for_log(member: &PgMember, text: &str) {
 each_major!(p11_a_standby_needs_every_history_file_in_between, async |lab| {
     let (mut two, mut three, end, _) = planted(&lab).await;
     two.promote(TARGET).await;
-    // Hide an intermediate history file. The standby needs it although the new timeline's file lists all
-    // ancestors.
+    // Hide an intermediate history file. The standby needs it although the newest file lists all ancestors.
     let between = two.layout.wal().join(file_name(Timeline(2)));
     let aside = lab.path().join("aside");
     std::fs::rename(&between, &aside).unwrap();
@@ -84,8 +81,8 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // After this message, PostgreSQL next fetches the parent's history file right before it writes the new
-    // timeline's. The `restore_command` below pauses the promotion at that point.
+    // Once PostgreSQL has logged this message, it fetches the parent's history file only once more: right
+    // before it writes the new history file. The `restore_command` below pauses the promotion at that point.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

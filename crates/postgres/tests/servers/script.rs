@@ -1,5 +1,4 @@
-//! Tests users' SQL scripts in a new database: which statements work, how errors are reported, and that no
-//! SQL leaks.
+//! Tests users' SQL scripts: which statements work, how errors are reported, and that no SQL leaks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +35,6 @@ RESET ROLE;
 COPY shop.items FROM PROGRAM 'printf "4\te\n"';
 "#;
 
-/// A new server with the application's role and database.
 async fn with_application(mut member: PgMember) -> PgMember {
     member.initialize().await;
     member.create_application("app", "x").await;

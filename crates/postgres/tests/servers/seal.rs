@@ -148,8 +148,7 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
-    // Add zero-filled files that look like preallocated segments, so that `pg_waldump` fails if it picks an
-    // arbitrary file.
+    // Add zero-filled files like preallocated segments. `pg_waldump` fails if it picks one of them.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();

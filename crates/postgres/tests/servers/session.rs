@@ -1,5 +1,4 @@
-//! Tests that users can neither shadow the catalog in the agent's sessions nor see password verifiers in
-//! them.
+//! Tests that users can neither shadow the catalog in the agent's sessions nor see its password verifiers.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +9,7 @@ use postgres::scram::Verifier;
 
 use crate::common::{PgMember, TestQueries, each_major, wait_until};
 
-/// Whether `pg_stat_activity` shows a verifier in another session, where a member of `pg_monitor` could read
-/// it.
+/// Whether `pg_stat_activity`, which members of `pg_monitor` can read, shows another session's verifier.
 async fn sees_a_verifier(monitor: &Session) -> bool {
     const SHOWN: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                          WHERE query LIKE '%SCRAM-SHA-256$%' AND pid <> pg_backend_pid())";

@@ -26,7 +26,6 @@ async fn xmin_of(session: &Session, member: &PgMember) -> String {
     session.value("read an xmin", query, &[&name]).await.unwrap()
 }
 
-/// The parameters of a small test server, plus `extra`.
 fn small_server_with(extra: &[(&str, &str)]) -> UserParameters {
     user_parameters(&[&[("shared_buffers", "16MB"), ("max_worker_processes", "4")], extra].concat(), &[])
 }

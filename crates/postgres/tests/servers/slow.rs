@@ -127,8 +127,7 @@ each_major!(a_clone_from_a_frozen_source_is_given_up, async |lab| {
                 break row.get(0);
             }
         };
-        // Slow the source down until the first progress report, which `pg_basebackup` prints only once per
-        // second.
+        // Slow the source down until the first progress report, because reports come only once per second.
         let throttle = Throttle::process(source, 64 << 20);
         begins.await.unwrap();
         drop(throttle);

@@ -1,5 +1,4 @@
-//! Tests that synchronous standby names count as in effect only once a commit is seen waiting (P4, P5,
-//! rule 7a).
+//! Tests that standby names count as in effect only once a commit is seen waiting (P4, P5, rule 7a).
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Compares a member with a server from plain `initdb` of the same version. An application must see no
-//! difference.
+//! Tests that an application sees no difference between a member and a server from plain `initdb`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

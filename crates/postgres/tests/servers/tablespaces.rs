@@ -1,5 +1,4 @@
-//! Tests that `CREATE TABLESPACE`, which would crash the standbys, is refused unless the cluster has
-//! tablespaces already.
+//! Tests that `CREATE TABLESPACE`, which would crash the standbys, is refused unless tablespaces exist.
 
 use postgres::session::SqlError;
 use postgres::tablespaces;

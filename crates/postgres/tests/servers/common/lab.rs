@@ -82,8 +82,7 @@ impl PgLab {
     }
 }
 
-/// Creates a data directory. With a private `/tmp`, all tests share the result of one `initdb`, which saves
-/// time.
+/// Creates a data directory. With a private `/tmp`, all tests share one run of `initdb` to save time.
 pub(super) async fn initdb(binaries: &Binaries, layout: &Layout) {
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     if std::env::var_os(SERVERS_VARIABLE).is_none() {

@@ -74,8 +74,7 @@ impl PgMember {
         roles::ensure_member_group(&self.session().await).await.unwrap();
     }
 
-    /// A primary whose WAL buffers are so small that it flushes parts of a long record while still writing
-    /// it.
+    /// A primary with such small WAL buffers that it flushes a long record in parts.
     pub(crate) async fn with_small_buffers(lab: &Arc<PgLab>, number: u64) -> Self {
         let mut member = Self::new(lab, number);
         let small = [
@@ -158,7 +157,6 @@ impl PgMember {
         }
     }
 
-    /// Observes the server, which must be a standby.
     pub(crate) async fn observe_standby(&self) -> ObservedStandby {
         match self.observe().await {
             Observation::Standby(seen) => *seen,

@@ -55,8 +55,7 @@ pub(crate) async fn wait_for_child(parent: u32, words: &str) -> i32 {
     }
 }
 
-/// Waits until no process has this directory in its command line, because a killed program may leave a child
-/// behind.
+/// Waits until no process, such as a killed program's child, has this directory in its command line.
 pub(crate) async fn wait_until_unused(data: &Path) {
     let data = data.to_str().unwrap().as_bytes();
     let uses_it = |entry: std::fs::DirEntry| {

@@ -22,8 +22,7 @@ use rustix::process::Signal;
 use super::{COPY_TIMEOUT, PgLab, PgMember, TIMEOUT, TestQueries, send_signal};
 
 impl PgMember {
-    /// Starts a primary and a standby. The primary's commits still wait for the placeholder, not for this
-    /// standby.
+    /// Starts a primary and a standby. The primary's commits wait for a standby that does not exist.
     pub(crate) async fn pair(lab: &Arc<PgLab>) -> (Self, Self) {
         let mut one = Self::primary(lab, 1).await;
         let two = Self::standby_of(&mut one, 2).await;
@@ -175,8 +174,7 @@ pub(crate) fn any_of(members: &[&PgMember]) -> Names {
     Names::Quorum { members: members.iter().map(|m| m.incarnation).collect(), acks: 1 }
 }
 
-/// The members that are known to have flushed this position. A standby without a flush position does not
-/// count (P14).
+/// The members that have flushed this position. A standby with an unknown position does not count (P14).
 pub(crate) fn flushed_by(walsenders: &[WalsenderRow], position: Lsn) -> BTreeSet<Incarnation> {
     let reached =
         |one: &&WalsenderRow| one.is_streaming() && one.flushed.is_some_and(|flushed| flushed >= position);

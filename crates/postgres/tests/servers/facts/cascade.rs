@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::common::{PgMember, any_of, each_major, flushed_by, promote, send_signal, wait_until};
 
-/// Makes `three` stream from the standby `two`, and makes it the synchronous standby of `two`.
+/// Makes `three` stream from the standby `two`, as its synchronous standby.
 async fn attach(two: &mut PgMember, three: &mut PgMember) {
     two.admit(three.incarnation).await;
     two.settings.protocol.names = any_of(&[three]);

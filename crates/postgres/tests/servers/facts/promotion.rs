@@ -76,8 +76,7 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let (_one, two) = PgMember::pair(&lab).await;
-    // Block the promotion until all clients wait. Their starts are spread over the polling interval of
-    // 100 ms.
+    // Block the promotion until all clients wait. Spread their starts over the 100 ms polling interval.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let session = two.session().await;

@@ -183,7 +183,7 @@ async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) ->
 // unreadable. So such a directory must not be started at all (P22).
 each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_none_at_all, async |lab| {
     let (mut one, two) = ready_to_rewind(&lab).await;
-    // Kill it before it changes anything. The server then starts as if no rewind were needed.
+    // Kill `pg_rewind` before it changes anything. The server then starts as if no rewind were needed.
     kill_rewind_when(&one, &two, |output| output.contains("connected to server")).await;
     one.start_standby(None).await;
     assert_eq!(one.count("t").await, 2, "with the row that nobody acknowledged");
@@ -191,8 +191,7 @@ each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_no
     remove_stale_files(&one.layout).unwrap();
     std::fs::remove_file(one.layout.standby_signal()).unwrap();
 
-    // Kill it halfway. It truncates all files that it will copy completely, including WAL, before it copies
-    // the first one.
+    // Kill `pg_rewind` halfway. By then it has truncated every file that it copies whole, including WAL.
     let session = two.session().await;
     let much = "CREATE TABLE public.much AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 30000)";
     session.sql(much).await;
