@@ -20,7 +20,7 @@ pub enum Purpose {
     Bootstrap,
     /// A won election.
     Win,
-    /// A promotion that a human forced, although acknowledged commits may be lost by it.
+    /// A promotion that a human forced. It may lose acknowledged commits.
     Force,
     /// The recorded leader raises the epoch and remains the leader (I13).
     LeadOn,
@@ -143,8 +143,8 @@ impl From<ServerAction> for Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum RouteAction {
-    /// Point `pgwrite` at this pod unless it has a newer epoch. Then update `pgread`, the labels and the
-    /// status, in this order (§4 step 8, K4).
+    /// Point the write route (`pgwrite`) at this pod, unless the route has a newer epoch. Then update the
+    /// read route (`pgread`), the labels and the status, in this order (§4 step 8, K4).
     Publish { epoch: Epoch },
     /// Empty the slices if they still point at this pod (K3).
     Retract,
@@ -185,8 +185,8 @@ pub enum ServerAction {
     Follow { upstream: Upstream },
     /// Stop PostgreSQL.
     Stop { mode: StopMode },
-    /// Stop the stream, make the promise durable, and find the end of the log (§4 step 3). A stopped primary
-    /// only makes the promise durable.
+    /// Stop the stream, flush the seal to the promise file, and find the end of the log (§4 step 3). On a
+    /// stopped primary, only flush the seal.
     Seal {
         /// Acknowledge nothing of an epoch below this one.
         below: Epoch,

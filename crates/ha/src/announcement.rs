@@ -1,8 +1,7 @@
 //! The message that each member sends to its peers every 200 ms and at every change (§4 step 1).
 //!
-//! One message serves as heartbeat, suspicion, seal report, release and confirmation. It always carries the
-//! sender's whole state, so lost, repeated and reordered messages do no harm. Within one boot, the receiver
-//! uses `sent_at` to drop outdated messages.
+//! The message is both heartbeat and vote. It carries the sender's whole state, so lost, repeated and
+//! reordered messages do no harm. Within one boot, the receiver uses `sent_at` to drop outdated messages.
 
 use std::collections::BTreeMap;
 
@@ -88,19 +87,17 @@ pub struct Announcement {
     pub sealed_below: Epoch,
     /// Present from when the end of the sealed log is known until the sender follows a leader again.
     pub report: Option<SealReport>,
-    /// The epoch whose leader the sender suspects. The sender seals itself once enough peers agree
-    /// (pre-vote).
+    /// The epoch whose leader the sender suspects. It seals itself once enough peers agree (pre-vote).
     pub suspects: Option<Epoch>,
     /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
-    /// for a timeout. It is set only if no older life of this volume can still run, which makes the sender's
-    /// seal count for its own electorates (§2).
+    /// for a timeout. It is set only if no older life on this volume can still run. The sender's seal then
+    /// also counts for the electorates of its own term (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
     pub streams_from: Option<MemberId>,
     pub flushed: Option<Lsn>,
-    /// The sender leads and its control file shows the recorded timeline, so peers may rewind to it (§4 step
-    /// 10).
+    /// Peers may rewind to the sender: it leads, and its control file has the recorded timeline (§4 step 10).
     pub rewind_source: bool,
     /// The start of the WAL that the leader can still send. A standby whose log ends earlier can never stream
     /// from this leader. `None` if unknown or if the sender is not the leader.
@@ -115,8 +112,7 @@ pub struct Announcement {
     /// For display only: some parameters take effect only after a restart of PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_restart: Option<bool>,
-    /// For the operator only: the generation of the settings whose parameters PostgreSQL has applied or
-    /// refused.
+    /// For the operator only: the generation of the last settings that PostgreSQL applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// For display only: the error with which PostgreSQL refused the newest parameters.

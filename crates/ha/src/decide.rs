@@ -107,9 +107,8 @@ fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> 
     record.contradicts(known).then(|| format!("write {generation} of epoch {epoch} has changed since"))
 }
 
-/// Returns a description if a peer has seen a newer write of the record. Usually the next read shows that
-/// write. If an old record was restored, no read ever will, so decisions that need the newest record must
-/// wait.
+/// Returns a description if a peer has seen a newer version of the record. Decisions that need the newest
+/// record must then wait. Usually the next read ends the wait, unless an old record was restored.
 fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<String> {
     if !memory.rules.hold(Rule::HeardGeneration) {
         return None;

@@ -74,7 +74,7 @@ pub enum Reason {
         flushed: usize,
         acks: u32,
     },
-    /// The leader has had neither enough confirmations nor a read of the record, so it stops itself (§5).
+    /// The leader stops itself, because neither its peers nor a read of the record confirmed it in time (§5).
     AuthorityLost {
         millis: u64,
     },
@@ -103,8 +103,7 @@ pub enum Reason {
     },
     /// A switchover is under way.
     HandingOver,
-    /// The leader raises its epoch, because it was restarted or a member is sealed above the current epoch
-    /// (§4).
+    /// The leader raises its epoch after a restart, or because a member is sealed above the epoch (§4).
     RaisingEpoch {
         to: Epoch,
     },
@@ -133,7 +132,7 @@ pub enum Reason {
     },
     /// PostgreSQL does not run and is started as a standby, whatever it was before.
     StartingAsStandby,
-    /// The operator is paused: elections go on, but no member leaves because the operator wants it to.
+    /// The operator is paused, so its request that this member leave is ignored. Elections go on.
     Paused,
     /// A human forces this member to lead. It first waits for an election that loses nothing.
     ForceWaits {
@@ -167,8 +166,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether both are the same reason, ignoring their numbers. The agent logs a reason only when it
-    /// changes.
+    /// Whether both are the same reason, ignoring their details. The agent logs only changed reasons.
     pub fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Waiting { what }, Self::Waiting { what: other }) => what == other,
@@ -182,7 +180,6 @@ impl Reason {
     }
 }
 
-/// What to do now, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[must_use]

@@ -3,8 +3,8 @@
 //! The elector uses it for any application, and the operator for its replicas. It decides when to read, take,
 //! renew, transfer and release the Lease, and until when this candidate may act. Time is passed in and always
 //! comes from the candidate's own clock, so the clocks of two machines are never compared. A candidate takes
-//! over when *it* has seen no renewal for the TTL *in the record*. The holder acts only until a deadline that
-//! counts from *before* it sent its last request that is known to have succeeded.
+//! over when *it* has seen no renewal for the TTL *in the record*. The holder acts only until a deadline,
+//! which counts from *before* it sent its last confirmed write.
 //!
 //! Two candidates never act at once while their clock rates are within [`CLOCK_RATE_PERMILLE`] of the true
 //! rate, and every epoch (the fencing token) is above all earlier ones. A missing Lease is not free, because

@@ -1,9 +1,9 @@
 //! The quorum arithmetic: which standbys must flush a commit, and which must therefore seal themselves before
 //! a promotion (§3, I4).
 //!
-//! Any `w` members that flushed and any `q = N − w + 1` sealed members of one electorate have a member in
-//! common. The leader of an electorate has flushed everything that was acknowledged in its term. The test
-//! `any_flushers_meet_any_sealed_members` checks all small electorates.
+//! An electorate has `N` standbys, of which a commit needs `w`. Any `q = N − w + 1` sealed standbys therefore
+//! include one that has flushed the commit. The leader of an electorate has flushed everything that was
+//! acknowledged in its term. The test `any_flushers_meet_any_sealed_members` checks all small electorates.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +24,7 @@ pub struct Electorate {
 }
 
 impl Electorate {
-    /// An electorate of these standbys, with `acks` limited to their number. The leader is never its own
-    /// standby.
+    /// Removes the leader from `members`, and limits `acks` to the number of standbys.
     pub fn new(leader: MemberId, mut members: BTreeSet<MemberId>, acks: u32) -> Self {
         members.remove(&leader);
         let n = u32::try_from(members.len()).unwrap_or(u32::MAX);
@@ -44,7 +43,7 @@ impl Electorate {
         self.satisfied_but_for(0, sealed)
     }
 
-    /// Like `satisfied_by`, but tolerates `missing` seals too few. Only mutation tests pass more than 0.
+    /// Like `satisfied_by`, but needs `missing` fewer seals. Only mutation tests pass more than 0.
     pub(crate) fn satisfied_but_for(&self, missing: usize, sealed: &BTreeSet<MemberId>) -> bool {
         let enough = |q| self.members.intersection(sealed).count() + missing >= q;
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)

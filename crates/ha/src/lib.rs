@@ -7,8 +7,7 @@
 //! It decides which member leads, when a member seals itself, which member may promote, and when a leader
 //! must stop. State that was not observed is represented as `Unknown` and is never guessed.
 //!
-//! Section and rule numbers refer to `docs/protocol.md` (§, I, S, L, A, F) and `docs/protocol-facts.md` (P,
-//! K).
+//! §, I, S, L, A and F numbers refer to `docs/protocol.md`, P and K numbers to `docs/protocol-facts.md`.
 
 pub mod action;
 pub mod announcement;

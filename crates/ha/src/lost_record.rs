@@ -1,19 +1,19 @@
 //! Decides when a deleted record may be restored without a human (§2).
 //!
 //! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
-//! stopped writing it. So the lost record can no longer change, and no member can later learn of a write that
-//! the answers do not mention. The newest answer is therefore the newest record that any member ever used. A
-//! write that no member knows of had no effect, because a winner stores its record before it acts on it, and
-//! its epoch is in the seals that elected it. The record is restored unchanged, with its epoch, and a running
-//! primary continues.
+//! stopped writing it. So the lost record can no longer change, and the answers include every write that a
+//! member can ever learn of. The newest answer is therefore the newest record that any member ever used. A
+//! write that no member knows of had no effect: a winner stores its record before it acts, and the seals that
+//! elected it still hold its epoch. The record is restored with its epoch, so a running primary continues.
 //!
-//! **Which members must answer.** Every current member must, and so must every member that the newest record
-//! names, because a silent member may have won a newer term. A former member that still has a volume may stay
-//! silent only if no member in the record is sealed for a later term and the recorded life of the leader
-//! answers. An election needs such a seal, and only the recorded life can raise the epoch without one (I3,
-//! I4). In asynchronous mode elections need no seals, so former members must answer, too. The recorded life
-//! of the leader must always answer, unless a later life knows that it has ended, because it may be the only
-//! one to know of its last write.
+//! **Which members must answer.** Every current member must answer, and so must every member that the newest
+//! record names, because a silent member may have won a newer term. The recorded life of the leader may be
+//! the only one to know of its last write. So it must answer, unless a later life knows that it has ended.
+//!
+//! A former member that still has a volume may stay silent only if no later term can have begun. A term
+//! begins with an election, which needs seals, or when the recorded life of the leader raises the epoch (I3,
+//! I4). So that life must answer, and no member in the record may be sealed for a later term. In asynchronous
+//! mode elections need no seals, so former members must always answer.
 //!
 //! **How to write it.** The restored record must replace the empty Lease that existed when the members were
 //! asked. A plain create request could take effect late, after the record was restored, changed and deleted
@@ -75,20 +75,20 @@ pub enum NotRebuilt {
     /// Members have not answered, and each may know a newer record.
     #[error("{} did not say what it keeps", list(.members))]
     Silent { members: BTreeSet<MemberName> },
-    /// The record names volumes that are gone, and may have held a newer record.
+    /// The record names volumes that are gone. They may have held a newer record.
     #[error("the volume of {} is not the one that the record rests on", list(.members))]
     Replaced { members: BTreeSet<MemberName> },
     /// A member's volume belongs to another cluster.
     #[error("the volume of {member} belongs to another cluster")]
     Foreign { member: MemberName },
-    /// The recorded life of the leader did not answer, and the life that did cannot rule out that it still
-    /// runs. It may still lead and be the only one to know of its last write.
+    /// Only a later life of the leader answered. The recorded life may still lead, and may be the only one to
+    /// know of its last write.
     #[error("an older life of {member} may still lead, and was not heard")]
     OlderLife { member: MemberName },
     /// Two members keep different contents of one write, so one was edited.
     #[error("members keep different contents of write {generation} of epoch {epoch}")]
     Contradiction { generation: u64, epoch: Epoch },
-    /// No member has a record with a generation number from after the cluster was initialised.
+    /// No member has a usable record: one of an initialised cluster, with a generation number.
     #[error("no member keeps the record of a cluster that has had data")]
     NothingKept,
 }

@@ -87,7 +87,7 @@ pub struct Memory {
     /// Asynchronous mode: the version of the record that this agent wrote last, and when it first sent that
     /// write. `None` if the agent has written nothing and so does not know how old the lease is.
     pub(crate) lease_from: Option<(Version, Instant)>,
-    /// Since when a human forces this member to lead in this epoch.
+    /// When this member accepted a request for a forced promotion in this epoch.
     pub(crate) forced_since: Option<(Epoch, Instant)>,
     /// The epoch in which a serving leader was heard, so that a forced promotion stays refused.
     pub(crate) force_refused: Option<Epoch>,
@@ -168,8 +168,8 @@ impl Memory {
         }
     }
 
-    /// When this member's lease began. The driver stores the value so that it outlives the agent process, but
-    /// not the PostgreSQL that holds the lease.
+    /// When this member's lease began. The driver saves the value for the next agent. The saved value must
+    /// not outlive the PostgreSQL that holds the lease.
     pub fn lease_from(&self) -> Option<Instant> {
         self.lease_from.as_ref().map(|(_, at)| *at)
     }
@@ -182,8 +182,7 @@ impl Memory {
         }
     }
 
-    /// Allows one action of this kind per `pause`. Returns whether one may be ordered now, and if so counts
-    /// it.
+    /// Allows one action of this kind per `pause`. If one is allowed now, notes the time and returns true.
     pub(crate) fn paced(&mut self, kind: ServerActionKind, now: Instant, pause: std::time::Duration) -> bool {
         let due = self.ordered.get(&kind).is_none_or(|last| now.since(*last) >= pause);
         if due {

@@ -40,17 +40,17 @@ pub struct Promise {
     #[serde(default)]
     pub rewinding: bool,
     /// The directory was rewound to the leader of this timeline and has not been consistent since. It may
-    /// need WAL that this leader had not flushed, and hold WAL that a later leader lacks. None once
-    /// PostgreSQL has answered.
+    /// need WAL that this leader had not flushed, and may hold WAL that a later leader lacks. `None` once
+    /// PostgreSQL has accepted a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catching_up: Option<Timeline>,
     /// The last record that was seen. A winner stores its own record here before it promotes.
     #[serde(default)]
     pub last_record: Option<Record>,
     /// The life that last won a term with this volume, written before PostgreSQL leaves recovery. `stopped`
-    /// is set once that life has stopped PostgreSQL cleanly and sealed itself. If a later life cannot rule
-    /// out that this one still runs, its seal does not count for the electorates of this member's terms (§2).
-    /// `None` if the member never led, or if an older agent wrote the promise.
+    /// is set once that life has stopped PostgreSQL cleanly and sealed itself. While that life may still run,
+    /// a later life's seal does not count for the electorates of this member's terms (§2). `None` if the
+    /// member never led, or if an older agent wrote the promise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -75,10 +75,10 @@ impl Promise {
 
     /// Stores `record` if it supersedes the stored one.
     ///
-    /// If the record names this life, this life has won, even if it learns so too late to lead. A winner
-    /// holds everything that older lives acknowledged, and those can acknowledge nothing more, so `led`
-    /// becomes this life (§2). Otherwise the new term's electorate could need a seal of this member that does
-    /// not count.
+    /// If the record names this life, this life has won, even if it learns so too late to lead. `led` then
+    /// becomes this life. That is safe, because a winner holds every commit that older lives acknowledged,
+    /// and they can acknowledge no more (§2). If `led` kept naming an older life, this member's seal would
+    /// not count for the new term's electorate, and the next election could be stuck.
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;

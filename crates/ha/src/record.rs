@@ -91,8 +91,7 @@ pub struct Record {
     pub phase: Phase,
     /// The UID of the PostgresCluster.
     pub cluster_uid: String,
-    /// The Lease's own UID, written by the first compare-and-swap, so that a re-created Lease is noticed
-    /// (K20).
+    /// The Lease's UID, written by the first compare-and-swap, so that a recreated Lease is noticed (K20).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_uid: Option<String>,
     /// PostgreSQL's system identifier, once known.
@@ -111,13 +110,11 @@ pub struct Record {
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// Oldest first. An election must satisfy all of them, a commit only the one in effect on the leader
-    /// (§6).
+    /// Oldest first. An election must satisfy all of them, a commit only the one in effect (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The next transaction id when this term's gate first opened (§4 step 8). None until the term is
-    /// committed.
+    /// The next transaction id when this term's gate first opened. Setting it commits the epoch (§4 step 8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].

@@ -16,7 +16,7 @@ static MARKED: &str = MARK;
 pub enum Rule {
     /// Every electorate of the record must be satisfied, not only the newest (I4).
     AllElectorates,
-    /// An election has q = N − w + 1 seals of an electorate, not one less (§3).
+    /// An election needs seals from N − w + 1 of N standbys, where w is the number that a commit needs (§3).
     EnoughSeals,
     /// A candidate counts only members whose position is not above its own (I5).
     MaximumPosition,
@@ -40,17 +40,15 @@ pub enum Rule {
     Fencing,
     /// A leader whose PostgreSQL does not answer its agent is fenced like any other (§5, I15).
     FenceUnheard,
-    /// Only members that are not sealed above its epoch confirm a leader (I14).
+    /// A member that is sealed above the leader's epoch does not confirm that leader (I14).
     UnsealedConfirm,
     /// A recorded leader without a fence token starts as a standby (§4 "every start as primary").
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A new life resumes leading without an election only if it holds the volume's lock on the same node
-    /// (§2).
+    /// A new life leads without an election only if it holds the volume's lock on the same node (§2).
     LeadOnNeedsLock,
-    /// The seal of a former leader counts for its former terms only if no older life of it can still lead
-    /// (§2).
+    /// A former leader's seal counts for its own terms only if none of its older lives can still lead (§2).
     DoubtOlderLives,
     /// The epoch is committed only when w members have flushed its own first record (I8).
     CommitOwnEpoch,
@@ -66,10 +64,9 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A fence token is void once its member has sealed itself against that epoch (§2, I2).
     SealBindsToken,
-    /// A winner that sees its win before the answer arrives waits for the answer and does not seal itself (§4
-    /// step 5).
+    /// A winner that sees its win in a watch waits for the response instead of sealing itself (§4 step 5).
     WaitForProof,
-    /// A term has one start as primary: a later swap in a term that was led already starts nothing (§4).
+    /// A leader starts as a primary once per term. The token of a later swap in that term is void (§4).
     StartOnce,
     /// A candidate checks again that the lease has expired, on the snapshot that it swaps on (§5).
     LeaseAtWin,
@@ -79,8 +76,7 @@ pub enum Rule {
     KeepGrant,
     /// In asynchronous mode a candidate must know how much WAL it lacks (§1.2).
     LagIsKnown,
-    /// In asynchronous mode the successor in a switchover must have the complete log (§4 "planned
-    /// switchover").
+    /// In an asynchronous switchover, the successor must have the complete log (§4 "planned switchover").
     PlannedHoldsAll,
     /// A record of the same epoch and an older generation than one seen before is rejected (§2).
     NewestGeneration,
@@ -114,8 +110,7 @@ pub enum Rule {
     EpochGrows,
     /// A new Lease's epochs begin above its `resourceVersion`, and so above those of every deleted one.
     EpochFromVersion,
-    /// A holder that missed its deadline gets a new epoch when it leads again, even if no other candidate
-    /// led.
+    /// A holder that missed its deadline needs a new epoch to lead again, even if nobody else has led.
     NewTermNewEpoch,
     /// Each observed renewal restarts the timeout for a silent holder.
     TimerFromRenewal,

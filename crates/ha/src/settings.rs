@@ -29,14 +29,13 @@ pub enum WhenShort {
 
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
-/// It names the epoch that the human saw, so that it is used at most once: every promotion ends that epoch,
-/// and so does a leader that serves and reads the request.
+/// The request names the epoch that the human saw, so that it is used at most once. Every promotion raises
+/// the epoch, and so does a serving leader that reads the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
-    /// The member that is to lead.
     pub member: MemberName,
-    /// The epoch of the record that the human saw. The request is void in every other.
+    /// The epoch of the record that the human saw. The request is void in any other epoch.
     pub epoch: Epoch,
 }
 
@@ -60,7 +59,6 @@ pub struct Settings {
     pub lease: Duration,
     /// Preferences among equal candidates. Higher is better, and the default is 0.
     pub priorities: BTreeMap<MemberName, i32>,
-    /// The members that may be elected.
     pub electable: BTreeSet<MemberName>,
     /// Members that are about to be removed or restarted. They switch over when they lead, and are not added
     /// to an electorate.

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The number of a leader's term. Grows with every won compare-and-swap that changes or confirms the leader
-/// (I6).
+/// The number of a leader's term. Grows whenever a member wins an election or resumes leading (I6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -179,7 +178,7 @@ pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }
 
-/// A Lease's `resourceVersion`. Opaque: it is only compared for equality.
+/// A Lease's `resourceVersion`. `decide` only tests it for equality; `election` also orders it as a number.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub String);

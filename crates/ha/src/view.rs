@@ -74,11 +74,9 @@ pub struct Standby {
     pub upstream: Option<Upstream>,
     /// The walreceiver is streaming.
     pub streaming: bool,
-    /// How far the walreceiver has flushed since this start of PostgreSQL. `None` if unknown, as it is right
-    /// after a restart (P8).
+    /// How far the walreceiver has flushed. Unknown (`None`) right after a restart of PostgreSQL (P8).
     pub received: Option<Lsn>,
-    /// When `received` last grew, which is a sign of life of the upstream. `None` if it was never seen to
-    /// grow.
+    /// When `received` was last seen to grow, which is a sign of life of the upstream.
     pub received_at: Option<Instant>,
     pub replayed: Option<Lsn>,
     /// The end of the local log, found by reading the WAL files while the server is not streaming (§4 step
@@ -149,18 +147,16 @@ pub struct Walsender {
 #[serde(rename_all = "camelCase")]
 pub struct Primary {
     pub timeline: Timeline,
-    /// The timeline in the control file, which is the new one only after the first checkpoint of the
-    /// promotion.
+    /// The timeline in the control file. After a promotion, it changes only at the first checkpoint.
     pub control_timeline: Timeline,
     pub gate: Gate,
     pub names: Names,
     /// The primary's own flush position.
     pub flushed: Lsn,
-    /// A position at or after the first record of this start as a primary: w members must have flushed it
+    /// A position at or after the first record of this start as a primary: enough standbys must flush it
     /// before the gate opens (I13).
     pub first_record: Lsn,
-    /// The first transaction id that no earlier term used (§4 step 8). None when it was not read since this
-    /// start.
+    /// The first transaction id that no earlier term used (§4 step 8). `None` until read after this start.
     pub fence_xid: Option<u64>,
     /// The connected standbys.
     pub walsenders: BTreeMap<Incarnation, Walsender>,
@@ -189,7 +185,7 @@ pub enum Postgres {
     Starting,
     /// PostgreSQL is running in recovery.
     Standby(Standby),
-    /// PostgreSQL is running out of recovery.
+    /// PostgreSQL is running and has left recovery.
     Primary(Box<Primary>),
 }
 
@@ -200,8 +196,8 @@ pub struct Peer {
     pub announcement: Announcement,
     /// When the announcement arrived.
     pub heard_at: Instant,
-    /// The newest `sent_at` of our own announcements in this boot that the peer has echoed. The peer sent its
-    /// announcement after that instant, so deadlines can safely count from it (§5).
+    /// The `sent_at` of our newest announcement in this boot that the peer has echoed. The peer heard us
+    /// after that instant, so deadlines can safely count from it (§5).
     pub confirmed_at: Option<Instant>,
     /// Since the last announcement, the connections to the peer were reset and a new one was refused.
     pub refused: bool,

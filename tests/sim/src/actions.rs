@@ -163,7 +163,6 @@ impl World {
         self.later(delay, Event::Done { m, agent: life, action: Box::new(action) });
     }
 
-    /// 209
     fn wipe_data(&mut self, m: usize) {
         self.judge_wiped(m);
         if let Some(member) = self.members.get_mut(m) {
@@ -206,8 +205,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Plants a history file for every timeline between the present and the new one, so that PostgreSQL
-    /// chooses the new one (P11).
+    /// Writes ("plants") a history file for every timeline between the current and the new one. PostgreSQL
+    /// skips timelines that have such a file, and so chooses the new one (P11).
     pub(crate) fn plant(&mut self, m: usize, timeline: Timeline) {
         let plant = self.world_rules.plant_timelines;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -228,7 +227,7 @@ impl World {
             return;
         }
         if let Some(data) = &mut member.data {
-            // Sessions of readers could write right after the promotion (P21).
+            // Close the gate, or open read-only sessions could write right after the promotion (P21).
             data.gate_open = !close;
         }
         self.promote(m, timeline, names);
@@ -393,7 +392,7 @@ impl World {
         let Some(member) = self.members.get(m) else { return };
         let connected = member.standby().is_some_and(|standby| standby.upstream.is_some());
         if connected {
-            // The standby was attached again meanwhile. The next order detaches it.
+            // The standby got an upstream again meanwhile. The next `Seal` action detaches it.
             self.wake_agent(m);
             return;
         }

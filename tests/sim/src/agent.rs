@@ -274,7 +274,7 @@ impl World {
         }
     }
 
-    /// Sends an announcement at every change and heartbeat.
+    /// Sends an announcement if the decision has changed or a heartbeat is due.
     fn announce(&mut self, m: usize, life: u64, changed: bool, clock: ha::Instant, view: &View) {
         let now = self.now;
         let Some(agent) = self.agent_mut(m, life) else { return };

@@ -39,7 +39,6 @@ pub enum Response {
     Refused {
         id: u64,
     },
-    /// The swap took effect.
     Swapped {
         swap: Swap,
         version: u64,
@@ -86,7 +85,7 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// For each restored version, the older version whose `resourceVersion` it has again.
+    /// Maps the version that a restore created to the version of the backup, which clients see instead.
     pub restored: BTreeMap<u64, u64>,
     /// When the last backup was restored.
     pub restored_at: u64,

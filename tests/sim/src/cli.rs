@@ -120,7 +120,7 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
             let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
-        // The loop runs backwards, so the first mutation decides which faults are favoured.
+        // The loop runs backwards, so the focus of the first mutation on the command line wins.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
         mutation.switch_off(&mut rules, &mut world_rules);

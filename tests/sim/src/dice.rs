@@ -3,9 +3,8 @@
 use rand::{Rng, RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
-/// One millisecond in nanoseconds, the simulator's unit of time.
+/// The simulator counts time in nanoseconds.
 pub const MS: u64 = 1_000_000;
-/// One second in nanoseconds.
 pub const SECOND: u64 = 1_000 * MS;
 
 /// A random number generator that is reproducible from its seed.

@@ -14,8 +14,8 @@ use crate::faults::triggered::FollowUp;
 use crate::lost_record::Rebuild;
 use crate::wal::SimWalRecord;
 
-/// An event. `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of that
-/// process, and the event has no effect if that run has ended.
+/// `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of that process, and the
+/// event has no effect if that run has ended.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// An agent runs one iteration of its main loop.
@@ -44,7 +44,7 @@ pub enum Event {
     Promoted { m: usize, pg: u64 },
     /// The checkpoint after a promotion is done.
     Checkpointed { m: usize, pg: u64, timeline: u32 },
-    /// A promotion's files are planted, and its names are written.
+    /// A promotion has written its timeline history files and `synchronous_standby_names`.
     PromoteStep { m: usize, agent: u64, timeline: u32, names: Names },
     /// A promotion has removed `standby.signal` (P24).
     SignalRemoved { m: usize, pg: u64 },
@@ -58,8 +58,8 @@ pub enum Event {
     Reconcile { copy: u64, again: bool },
     /// An operator process empties the write route that it saw (K3).
     EmptyRoute { seen: (Epoch, Boot) },
-    /// An operator process gives up a volume: with `seen` it rereads the record, without it deletes the claim
-    /// (K14).
+    /// An operator process gives up a volume in two steps (K14). First it checks that the record still equals
+    /// `seen`. Then, in an event without `seen`, it deletes the claim.
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),

@@ -115,8 +115,7 @@ impl World {
         if self.skip.contains(&number) {
             return;
         }
-        // Each fault has its own random generator, so that it stays the same when an earlier fault is
-        // skipped.
+        // Each fault has its own random generator, so that skipping an earlier fault does not change it.
         let own = Dice::new(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
         let usual = std::mem::replace(&mut self.dice, own);
         self.inject_fault();
@@ -264,8 +263,7 @@ impl World {
         }
     }
 
-    /// Removes WAL that absent standbys need, because the volume has no room for it
-    /// (`max_slot_wal_keep_size`).
+    /// Removes WAL even though absent standbys still need it, as `max_slot_wal_keep_size` does.
     pub(crate) fn remove_wal(&mut self, m: usize) {
         self.say(|| format!("FAULT pg-{m}: WAL that is flushed is removed"));
         if let Some(data) = self.data_mut(m) {

@@ -71,7 +71,7 @@ pub struct Oracle {
     volumes: BTreeMap<Incarnation, u64>,
     /// When each running primary could last be confirmed.
     confirmed: BTreeMap<usize, authority::Confirmed>,
-    /// The first record of each life after it last left recovery.
+    /// The first WAL record that each life wrote after it last left recovery.
     first_records: BTreeMap<Boot, u64>,
 }
 
@@ -114,8 +114,7 @@ impl World {
         }
     }
 
-    /// Checks that no two primaries with running supervisors have open gates for longer than `fence` and 2 s
-    /// (I15).
+    /// Checks that two unfrozen primaries never both have open gates for longer than `fence` plus 2 s (I15).
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -333,7 +332,7 @@ impl World {
         }
     }
 
-    /// Remembers the first record of a life that has left recovery.
+    /// Remembers the first WAL record of a life that has left recovery, and checks its names.
     pub(crate) fn judge_started(&mut self, m: usize, record: u64, names: &Names) {
         if let Some(pod) = self.members.get(m).and_then(|member| member.pod.as_ref()) {
             self.oracle.first_records.insert(pod.boot, record);
@@ -372,14 +371,14 @@ impl World {
         let record = self.newest();
         let needed = record.phase == Phase::Running
             && (record.names(&id) || record.electorates.iter().any(|e| e.members.contains(&id)));
-        // A half-rewound directory does not count as a copy, nor does one from an initdb that was never
-        // recorded. It may be wiped if the leader's copy is complete.
+        // A directory that is half-rewound, or comes from an initdb that was never recorded, does not count
+        // as a copy. It may be wiped if the leader's copy is complete.
         let half = member.promise.rewinding
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // Data that only an older life of the leader held was lost before this wipe; a human must handle that
-        // (§2).
+        // If the leader's zombie has ended, the data that only the zombie held is already lost. This wipe is
+        // not the cause, and a human must handle the loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -391,8 +390,8 @@ impl World {
 
     /// Checks that a restored record is not older than a record that any member uses (S4).
     ///
-    /// The last write may be lost if no member has learned of it. A writer that got no response did not act
-    /// on it, and members that sealed themselves for it stay sealed. The write then counts as never made.
+    /// The last write may be lost if no member has learned of it, because such a write had no effect: its
+    /// writer got no response and did not act, and the members that sealed themselves stay sealed.
     pub(crate) fn judge_rebuilt(&mut self, put_back: &ha::Record) {
         let newer = |member: &Member| {
             let kept = member.promise.last_record.as_ref();
@@ -421,7 +420,7 @@ impl World {
         self.oracle.put_back = true;
     }
 
-    /// Checks that no member learns that it won a write that the restored record lacks (S4).
+    /// Checks that a swap that a member learns it has won is not newer than the restored record (S4).
     pub(crate) fn judge_heard(&mut self, m: usize, swap: &Swap) {
         if self.oracle.put_back && self.api.hidden.is_none() && self.newest().is_older_than(&swap.record) {
             self.report_violation(format!(
@@ -431,7 +430,7 @@ impl World {
         }
     }
 
-    /// Judges a swap that takes effect.
+    /// Checks a swap at the moment when it takes effect.
     pub fn judge_swapped(&mut self, m: usize, swap: &Swap) {
         let old = self.newest().clone();
         let new = &*swap.record;

@@ -3,8 +3,8 @@
 //! An operator process that finds the record missing first creates an empty Lease, which members do not
 //! accept as a record. It then asks every member that has a volume, evaluates the answers after a second, and
 //! replaces the empty Lease unless too much time has passed. Questions and answers can be delayed or lost,
-//! and a member answers from its last decision. The final request may take effect late, twice, or after the
-//! record was deleted again. In the last case the Lease is a different object, so the request fails.
+//! and a member answers from its last decision. The final request may arrive late, twice, or after the record
+//! was deleted again. In the last case the Lease is a different object, so the request fails.
 //!
 //! A restored record must never be older than one that a member uses. `invariants.rs` checks that at the
 //! restore, and when a winner learns late of its win. See also the mutations `rebuild-…` and
@@ -28,7 +28,7 @@ const MAX_ANSWER_AGE: u64 = 2 * SECOND;
 /// The longest time from the read that found no record to the request that restores it. Safety does not
 /// depend on this limit.
 const MAX_REBUILD_TIME: u64 = 5 * SECOND;
-/// Within this time after the last fault, the operator must restore the record or have a reason not to.
+/// The operator must restore the record within this time after the last fault, unless that needs a human.
 pub(crate) const REBUILD_DEADLINE: u64 = 25 * SECOND;
 
 /// A step in restoring a lost record.
@@ -225,8 +225,7 @@ impl World {
         self.on_record_restored();
     }
 
-    /// Checks that, after the last fault, the operator has restored the record unless that needs a human
-    /// (L1).
+    /// Checks that the operator has restored the record after the last fault, unless that needs a human (L1).
     pub(crate) fn check_record_restored(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());

@@ -25,7 +25,6 @@ pub struct Data {
     pub control: u32,
     /// The last shutdown was clean.
     pub clean: bool,
-    /// The server was a standby when it last ran.
     pub was_standby: bool,
     /// After a clone or a rewind, the directory is consistent only once its log reaches this position.
     pub consistent_at: usize,
@@ -224,7 +223,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// If `id` is the pending swap, marks its outcome as unknown and forces a read. Returns whether it was.
+    /// If `id` is the pending swap, marks its outcome as unknown and forces a read. Returns true if so.
     pub(crate) fn lose_outcome_of(&mut self, id: u64) -> bool {
         let Some(pending) = self.pending.as_mut().filter(|pending| pending.id == id) else { return false };
         pending.id = Pending::UNKNOWN;
@@ -361,7 +360,7 @@ impl Member {
         self.pod.as_ref()?.agent.as_ref()
     }
 
-    /// The agent, unless the one with this life has ended.
+    /// The running agent, if its run has the id `life`.
     pub fn agent_mut(&mut self, life: u64) -> Option<&mut Agent> {
         self.pod.as_mut()?.agent.as_mut().filter(|agent| agent.life == life)
     }

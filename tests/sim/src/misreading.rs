@@ -6,7 +6,7 @@
 use crate::member::Data;
 use crate::world::World;
 
-/// A false belief about PostgreSQL. Each variant's comment states the false belief.
+/// A false belief about PostgreSQL. The comment on each variant describes the error, not the real behavior.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Misreading {
     /// What a walsender has sent counts as flushed.

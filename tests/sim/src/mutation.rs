@@ -1,5 +1,5 @@
-//! The mutations, each of which switches one rule off. Either an invariant then fails, or the rule serves
-//! only redundancy or progress.
+//! The mutations, each of which switches one rule off. Either an invariant then fails, or the rule only backs
+//! up another rule or reduces downtime and elections.
 
 use ha::{Rule, Rules};
 
@@ -25,7 +25,7 @@ pub struct WorldRules {
     pub new_incarnation: bool,
     /// The end of the log is measured, not taken from a hint (P8).
     pub measure_end: bool,
-    /// History files are written before a promotion, so that it takes the recorded timeline (P11).
+    /// History files are written before a promotion, so that PostgreSQL takes the recorded timeline (P11).
     pub plant_timelines: bool,
     /// Files of a promotion that did not complete are removed (P11).
     pub remove_planted: bool,
@@ -123,7 +123,6 @@ pub enum Cost {
     Epochs,
 }
 
-/// A rule switched off.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutation {
     /// The name on the command line and in the table.

@@ -1,5 +1,4 @@
-//! Builds the table of mutations: the rule, what is switched off, the invariant that fails, and after how
-//! many seeds.
+//! Builds the table of mutations: each rule, the invariant that fails without it, and after how many seeds.
 //!
 //! If no invariant fails without a rule, the table must show the rule's purpose. A redundancy rule names a
 //! second rule, and some seed must fail without both but pass with either one. A progress rule names a cost
@@ -28,7 +27,7 @@ type Caught = (u64, String);
 #[derive(Debug)]
 pub struct Row {
     pub mutation: &'static Mutation,
-    /// The invariant that fails. For a redundant rule, the one that fails without both rules.
+    /// The invariant that fails. For a redundancy rule, the invariant that fails when both rules are off.
     pub caught: Option<Caught>,
     /// The "caught by" text of a redundancy or progress rule.
     shown: String,
@@ -168,7 +167,7 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // With a focus, use only even seeds: their worlds have no other faults.
+    // If the mutation focuses on some faults, use only even seeds, whose worlds have no other faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

@@ -5,7 +5,6 @@ use crate::dice::Dice;
 /// One direction of a link.
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
-    /// False while the link is cut.
     pub up: bool,
     /// Per mille of announcements that are lost, in addition to the network-wide loss.
     pub loss: u64,
@@ -15,10 +14,8 @@ pub struct Link {
     pub delay: u64,
 }
 
-/// A link without a fault.
 const HEALTHY: Link = Link { up: true, loss: 0, twice: 0, delay: 0 };
 
-/// The state of all links.
 #[derive(Debug)]
 pub struct Network {
     /// `links[from][to]`.
@@ -88,7 +85,7 @@ impl Network {
         }
     }
 
-    /// Adds a member that has the same links as this one.
+    /// Adds a member that has the same links as member `like`.
     pub fn grow(&mut self, like: usize) {
         for row in &mut self.links {
             row.push(row.get(like).copied().unwrap_or(HEALTHY));

@@ -1,11 +1,10 @@
-//! Models the operator as zero, one or two processes of the current or an older version, each with a lagging
-//! view.
+//! Models zero, one or two operator processes, each of the current or an older version, with a lagging cache.
 //!
 //! Only its part in the protocol is modeled. It writes the users' settings for the members, empties the write
 //! route when its pod is gone (K3), gives up a volume whose node is gone (K14), and creates the record. In
 //! the product a Lease lets only one process act. Here both may act, because safety must not depend on that
 //! Lease. The operator is often down for a while, since a failover must not need it: members use the last
-//! settings that reached them (§1.4). L2 checks what it writes after the last fault.
+//! settings that reached them (§1.4). After the cluster has recovered, the operator must write nothing (L2).
 //!
 //! As in the product, the record exists before the first pod, and the current version restores a deleted
 //! record from the members' copies (`lost_record.rs`). The older version replaces a deleted record with an
@@ -22,7 +21,7 @@ use crate::event::Event;
 use crate::lost_record::RebuildAttempt;
 use crate::world::World;
 
-/// How long after the loss of a node its pods are deleted and their replacements wait for a node.
+/// The time from the loss of a node until its pods are deleted and their replacements are pending.
 const NODE_LOST: u64 = 7 * SECOND;
 
 /// An operator's cached view of the record and the write route.
@@ -61,7 +60,6 @@ pub struct Operators {
     /// The settings that members watch, and how often they were written.
     settings: Rc<Settings>,
     version: u64,
-    /// The number of all writes.
     pub writes: u64,
 }
 
@@ -74,7 +72,7 @@ impl Operators {
 }
 
 impl World {
-    /// Starts the operator: one process of this version.
+    /// Starts one operator process of the current version.
     pub(crate) fn start_operator(&mut self) {
         let settings = Rc::new(self.settings.clone());
         self.operators = Some(Operators {
@@ -90,8 +88,7 @@ impl World {
         self.run_operators(&[(false, 0)]);
     }
 
-    /// Replaces all operator processes. Each pair says whether the process runs the older version, and its
-    /// lag.
+    /// Replaces all operator processes. Each pair is (runs the older version, lag).
     fn run_operators(&mut self, copies: &[(bool, u64)]) {
         let lives: Vec<u64> = copies.iter().map(|_| self.id()).collect();
         let Some(operators) = &mut self.operators else { return };
@@ -170,8 +167,7 @@ impl World {
         }
     }
 
-    /// Writes the settings at once, as an operator without lag would. Member `m` sees them after `soon`
-    /// nanoseconds.
+    /// Writes the settings at once, like an operator without lag. Member `m` sees them after `soon`.
     pub(crate) fn deliver_settings_soon(&mut self, m: usize, soon: u64) {
         let wanted = Rc::new(self.settings.clone());
         let Some(mut all) = self.operators.take() else {
@@ -186,8 +182,8 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// Writes the settings object. Each member sees it after its own delay, which `first` fixes for one
-    /// member.
+    /// Writes the settings object. Each member sees it after a random delay. `first` can name one member and
+    /// its fixed delay.
     fn write_settings(&mut self, all: &mut Operators, settings: Rc<Settings>, first: Option<(usize, u64)>) {
         all.settings = settings;
         all.version += 1;
@@ -351,8 +347,8 @@ impl World {
         })
     }
 
-    /// With `seen`, checks that the record is unchanged and schedules the deletion. Without it, deletes the
-    /// claim by its UID, and the member starts on another node with an empty volume.
+    /// Gives up a volume in two calls. The first checks that the record still equals `seen`. The second has
+    /// no `seen` and deletes the claim by its UID. The member then starts elsewhere with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
         if self.api.down || !same || !self.is_node_lost(m) {

@@ -116,8 +116,8 @@ impl World {
                 // The standby accepts connections once it is consistent, and may still have WAL to replay.
                 let at = data.wal.end().saturating_sub(usize::try_from(behind).unwrap_or(0));
                 let stall = slow.then_some((now + until, at.max(data.consistent_at)));
-                // Use a separate generator, so that this draw does not shift the world's random numbers
-                // (P29).
+                // Sometimes the standby accepts no connections for a while (P29). A separate generator
+                // decides that, so that the world's random numbers do not shift.
                 let mut dice = Dice::new(self.seed ^ record ^ 0x5A7E);
                 let silent = !self.calm && dice.permille(60);
                 let silent_until = if silent { now + dice.millis(2_000, 900_000) } else { 0 };
@@ -201,7 +201,6 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Begins to search for the end of the log.
     pub fn measure_end_of_log(&mut self, m: usize) {
         let delay =
             if self.dice.permille(50) { self.dice.millis(200, 1500) } else { self.dice.millis(5, 80) };

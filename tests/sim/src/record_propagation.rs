@@ -82,7 +82,7 @@ impl World {
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // When a read found the record missing, the agent dropped any record that no decision had seen.
+            // Once the record is missing, the agent only has the newest record that a decision has seen.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {

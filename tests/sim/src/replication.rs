@@ -53,8 +53,7 @@ impl World {
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };
         let (Some(standby), Some(other)) = (self.members.get(m), self.members.get(p)) else { return };
         let (Some(ours), Some(theirs)) = (&standby.data, &other.data) else { return };
-        // A standby that is being promoted already has slots for its peers, and forwards the WAL that it has
-        // (P27).
+        // A standby that is being promoted already has slots for its peers, and sends them its WAL (P27).
         let admits = other.primary().map_or_else(
             || other.standby().is_some_and(|standby| standby.promoting.is_some()),
             |primary| primary.prepared.contains(&incarnation),
@@ -301,8 +300,7 @@ impl World {
         self.wake_agent(conn.standby);
     }
 
-    /// Closes the streams of a PostgreSQL that has ended. Sometimes the other end notices only at its
-    /// timeout.
+    /// Closes the streams of a PostgreSQL that has ended. The other end may notice only at its timeout.
     pub fn close_all(&mut self, m: usize) {
         let ids: Vec<u64> = self
             .conns

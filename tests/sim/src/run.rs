@@ -17,8 +17,7 @@ use crate::world::World;
 const FAULT_PHASE: u64 = 60 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
-/// How long the recovered cluster may still need for its last change, such as adding a member to the
-/// electorate.
+/// The time that a recovered cluster gets for its last changes, such as adding a member to the electorate.
 const SETTLING: u64 = 5 * SECOND;
 /// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
@@ -26,7 +25,6 @@ const QUIET: u64 = 10 * SECOND;
 /// The weight of a fault in focus. The other weights add up to about 500.
 const FOCUSED: u64 = 200;
 
-/// The result of a seed.
 #[derive(Debug)]
 pub struct SeedOutcome {
     /// The first violated invariant.
@@ -41,7 +39,6 @@ pub struct SeedOutcome {
     /// or the newest copy was lost with a leader that may still be running, or every copy lacks more than an
     /// asynchronous failover may lose (§1, §2, §4 step 10).
     pub waits_for_human: bool,
-    /// The number of forced promotions.
     pub forced: u64,
     /// The number of WAL records that clients relied on and that forced promotions lost.
     pub given_up: u64,
@@ -59,8 +56,7 @@ pub struct SeedOutcome {
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
-    /// Faults that are made much more frequent. Even seeds have only these faults, with longer pauses between
-    /// them.
+    /// Faults that are made much more frequent. Even-numbered seeds have only these, at longer intervals.
     pub focus: &'static [&'static str],
 }
 
@@ -180,7 +176,6 @@ fn late_writes(world: &mut World) -> u64 {
     late
 }
 
-/// The number of the operator's writes so far.
 fn operator_writes(world: &World) -> u64 {
     world.operators.as_ref().map_or(0, |operators| operators.writes)
 }

@@ -222,7 +222,6 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.api.hidden = Some(Hidden::Missing);
             world.api.place = None;
         }
-        // Starts one operator process of the current version.
         ["operator"] => world.start_operator(),
         ["record", "edited"] => world.api.hidden = Some(Hidden::Tampered),
         ["record", "restored", "epoch", epoch] => {
@@ -238,7 +237,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.restore_record(old, version);
         }
         ["record", "acks", acks] => {
-            // Edits the record by hand. Neither the generation nor the mirrored fields reveal the edit.
+            // Edits the record by hand. Neither the generation nor the Lease's spec reveals the edit.
             world.api.newest = Some(world.api.record.clone());
             if let Some(newest) = world.api.record.electorates.last_mut() {
                 newest.acks = acks.parse()?;

@@ -20,7 +20,6 @@ const SETTLE_TIME: u64 = 20 * SECOND;
 /// How long a frozen server stays frozen, which is longer than any sequence of operations.
 const FREEZE_TIME: u64 = 2_000 * SECOND;
 
-/// What a server is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doing {
     Down,
@@ -45,7 +44,6 @@ pub enum Outcome {
     Lost,
 }
 
-/// The observable state of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerObservation {
     pub doing: Doing,
@@ -139,7 +137,7 @@ impl ModelServers {
             return;
         };
         let life = member.pg_life().unwrap_or(0);
-        // The next commit flushes its record.
+        // This WAL record stays unflushed until the next commit.
         self.write_other(m);
         // Do not advance time, so that a commit that follows is still sent to a frozen standby.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
@@ -229,8 +227,7 @@ impl ModelServers {
         }
     }
 
-    /// Sets the names of a running primary and reloads. Also checkpoints, unless the checkpointer is
-    /// suspended.
+    /// Sets the names of a running primary, reloads, and checkpoints unless the checkpointer is suspended.
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
@@ -331,12 +328,11 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Whether the link from `a` to `b` is up.
     pub fn linked(&self, a: usize, b: usize) -> bool {
         self.world.net.passes(a, b)
     }
 
-    /// Promotes a standby after planting history files that make it skip `above` timelines (P11).
+    /// Promotes a standby after writing history files that make it skip `above` timelines (P11).
     pub fn promote(&mut self, m: usize, above: u32, names: Names) {
         let Some(timeline) = self.data(m).map(|data| data.wal.timeline().0 + 1 + above) else { return };
         self.world.plant(m, Timeline(timeline));
@@ -436,8 +432,7 @@ impl ModelServers {
         ours.wal.common(&theirs.wal) < ours.wal.end()
     }
 
-    /// Whether the two logs differ where PostgreSQL cannot see it: other content on the same timeline (P11,
-    /// P24).
+    /// Whether the two logs differ on the same timeline, which PostgreSQL cannot detect (P11, P24).
     pub fn conflicts(&self, a: usize, b: usize) -> bool {
         let (Some(a), Some(b)) = (self.data(a), self.data(b)) else { return false };
         let common = a.wal.common(&b.wal);

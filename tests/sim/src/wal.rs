@@ -69,8 +69,7 @@ impl Wal {
         low
     }
 
-    /// Whether PostgreSQL lets a standby with this log stream from a server with the other one. It compares
-    /// timelines, not content.
+    /// Whether a standby with this log can stream from `upstream`. PostgreSQL compares only timelines.
     pub fn attaches_to(&self, upstream: &Self) -> bool {
         self.end() <= upstream.flushed
             && self.records.iter().zip(&upstream.records).all(|(one, two)| one.timeline == two.timeline)

@@ -20,7 +20,7 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// The first this many entries of `FAULTS` draw their weights from the world's main generator.
+/// How many entries at the start of `FAULTS` draw their weights from the world's main generator.
 const FIRST_FAULTS: usize = 19;
 
 /// A scenario's transcript shows the trace lines that contain one of these texts.
@@ -64,7 +64,7 @@ pub struct World {
     pub trace: bool,
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// The invariants that do not end a scenario, and whether each has been violated yet.
+    /// The invariants whose violation does not end the scenario, and whether each has been violated yet.
     pub(crate) past: BTreeMap<String, bool>,
     /// No more faults are injected.
     pub calm: bool,
@@ -262,7 +262,7 @@ impl World {
         self.members.get_mut(m)?.pod.as_mut()
     }
 
-    /// Member `m`'s agent, unless the one with this life has ended.
+    /// Member `m`'s running agent, if its run has the id `life`.
     pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
         self.members.get_mut(m)?.agent_mut(life)
     }
@@ -286,7 +286,6 @@ impl World {
         self.ids
     }
 
-    /// Whether everything is traced or hashed.
     pub(crate) fn is_watched(&self) -> bool {
         self.trace || self.digest.is_some()
     }
@@ -501,8 +500,7 @@ impl World {
 
     /// Ends the pod at once. With `power`, WAL that was not flushed is lost, too.
     pub fn kill_pod(&mut self, m: usize, power: bool) {
-        // Backends that have outlived their postmaster end with the pod. What they wrote is on the same
-        // volume.
+        // Backends that outlived their postmaster end with the pod. Their WAL stays on the volume.
         self.end_zombies_beside(m);
         self.kill_postgres(m);
         let Some(member) = self.members.get_mut(m) else { return };

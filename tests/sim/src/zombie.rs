@@ -132,8 +132,8 @@ impl World {
         self.kill_postgres(z);
     }
 
-    /// Gives the member the WAL that its old backends wrote, if no new server has started since: both use the
-    /// same directory.
+    /// Copies the WAL that surviving backends wrote into their member's log, because in reality both share
+    /// one directory. Does nothing if a new server has started since.
     pub(crate) fn merge_zombie_log(&mut self, z: usize) {
         let Some(zombie) = self.members.get(z).filter(|zombie| zombie.pod.is_some()) else { return };
         let boot: Option<Boot> = zombie.pod.as_ref().filter(|pod| pod.beat == u64::MAX).map(|pod| pod.boot);

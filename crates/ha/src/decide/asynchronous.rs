@@ -6,11 +6,11 @@
 //! agent that does not remember when it wrote the lease has no authority until it writes the lease again,
 //! because the lease that it reads may be old.
 //!
-//! **API server down.** A healthy primary continues without the API server (§1.4). A member that hears a
-//! leader starts no election for 7/10 of a lease. A leader whose announcement all electable members have
-//! confirmed may continue for 2/10 of a lease, counted from before it sent the announcement. The margin
-//! covers clock rates, and the five seconds that PID 1 or the agent's watchdog needs to kill PostgreSQL when
-//! the driver hangs.
+//! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears the
+//! leader, it starts no election for 7/10 of a lease. So once all electable members have confirmed an
+//! announcement, the leader may continue for 2/10 of a lease, counted from before it sent that announcement.
+//! The margin covers clock rates, and the five seconds that PID 1 or the agent's watchdog needs to kill
+//! PostgreSQL when the driver hangs.
 //!
 //! **Loss.** A failover may lose at most `maxLag`, measured against the highest position that the leader is
 //! known to have written. That position comes from its announcements, from the record, or from the end of its
@@ -79,8 +79,8 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// The time until which only a member with the complete log may win in a switchover. It counts from the end
-/// of the leader's shutdown, because a shutdown may take long.
+/// In a switchover, the time until which only a member with the complete log may win. The wait starts when
+/// the leader's shutdown has ended, because a shutdown may take long.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
@@ -107,8 +107,8 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Takes authority from a lease that was only read. This is unsafe and happens only when a simulator switches
-/// a rule off. Otherwise only a won swap gives authority ([`crate::Memory::won`]).
+/// Does nothing unless a simulator has switched a rule off. Then it lets a read of the lease give authority,
+/// which is unsafe: only a won swap may give authority ([`crate::Memory::won`]).
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);
@@ -131,12 +131,12 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
     Some(lease_ends(ctx, millis).max(granted.unwrap_or_default()))
 }
 
-/// Remembers the send time of this leader's last announcement that every electable member confirmed. Every
-/// known peer counts as electable, because its settings may be newer than ours.
+/// Remembers the send time of this leader's last announcement that every electable member confirmed. All
+/// known peers must confirm, too, because a peer may have newer settings that make it electable.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
-    // The driver may resend the previous announcement until this decision is done. Only from the second
-    // consecutive decision as the leader is every announcement certain to say that this member leads.
+    // Until this decision is done, the driver may resend an older announcement that does not claim the lead.
+    // So confirmations count only from the second consecutive decision as the leader.
     let again = std::mem::replace(&mut ctx.memory.last_leading_decision, turn) + 1 == turn;
     let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
     ctx.memory.announces_lead_since = again.then_some(announces_lead_since);

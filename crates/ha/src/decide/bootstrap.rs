@@ -44,8 +44,8 @@ pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {
         return;
     }
     let since = *ctx.memory.uninitialised_since.get_or_insert(ctx.now);
-    // The promise gets the system identifier when PostgreSQL first starts on the new directory. Without it,
-    // initdb may be unfinished and runs again.
+    // The system identifier is stored in the promise when PostgreSQL first starts on the new directory. If it
+    // is missing, initdb may not have finished, so initdb runs again.
     let unfinished =
         view.promise.bootstrap == Bootstrap::Unrecorded && view.promise.system_identifier.is_none();
     match &view.postgres {

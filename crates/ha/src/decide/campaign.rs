@@ -27,11 +27,11 @@ use super::{forced_promotion, suspicion};
 
 /// How long each candidate waits for the next better one.
 const RANK_DELAY: Duration = Duration::from_millis(300);
-/// The extra delay of a candidate that will be restarted soon, or that is not the named successor.
+/// The extra delay of a candidate that will be restarted soon, or when a switchover names another member.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
-/// Lets a standby suspect the leader, seal itself, and run for election. `certain` is a reason to start
-/// without waiting for a timeout. It is given when this member is the recorded leader but does not lead.
+/// Lets a standby suspect the leader, seal itself, and run for election. If `certain` holds a reason, the
+/// campaign starts without a timeout. A recorded leader that is still in recovery passes such a reason.
 ///
 /// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
@@ -88,8 +88,8 @@ pub(super) fn run_campaign(
     if ctx.view.terminating || ctx.snapshot.version.is_none() {
         return true;
     }
-    // The leader is alive, so give it time to raise its epoch to this seal, which lets this member follow
-    // again. The wait is limited, because the leader may be unable to write the record.
+    // The leader is alive. Give it time to raise its epoch to this member's seal, so that this member can
+    // follow again. The wait is limited, because the leader may be unable to write the record.
     let patience = ctx.view.settings.detection;
     let sealed_at = ctx.memory.sealed_since.map_or(ctx.now, |(_, at)| at);
     if !suspects && ctx.now.since(sealed_at) < patience {

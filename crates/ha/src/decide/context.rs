@@ -79,8 +79,7 @@ impl<'a> DecisionContext<'a> {
         }
     }
 
-    /// Whether a swap may be ordered: the snapshot has a version, no swap is under way, and this decision has
-    /// none yet.
+    /// A swap needs a snapshot with a version, and no other swap under way or in this decision.
     pub(super) fn may_swap(&self) -> bool {
         self.snapshot.version.is_some()
             && !self.view.swapping
@@ -130,8 +129,8 @@ impl<'a> DecisionContext<'a> {
             .is_some_and(|leader| leader.member() == *self.me() && leader.boot == self.view.boot)
     }
 
-    /// Whether no older process of this volume can still lead: this is the recorded life, or a later one
-    /// whose volume lock excludes the recorded one (§2).
+    /// Whether no older process of this volume can still lead: this life is the recorded one, or it holds the
+    /// volume's lock and the recorded life ran on the same node or has stopped cleanly (§2).
     pub(super) fn excludes_older_lives(&self) -> bool {
         let Some(leader) = self.record().leader.as_ref() else { return false };
         leader.boot == self.view.boot
@@ -165,9 +164,9 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// `leader_counts` means that the recorded leader is sealed and no older life of it can still run, so its
-    /// seal counts for the electorates of its own term. `doubtful` holds the sealed members of which an older
-    /// life may still lead. Their seals do not count for their own former terms.
+    /// The seal of an electorate's leader satisfies that electorate alone, but only if no older life of that
+    /// leader can still lead. `leader_counts` says that this holds for the recorded leader. `doubtful` lists
+    /// the other sealed members for which it does not hold.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,

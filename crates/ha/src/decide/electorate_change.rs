@@ -2,9 +2,9 @@
 //!
 //! An election must satisfy every electorate in the record, but a commit needs only the one that
 //! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
-//! electorate is added to the record. Then the names are set. When they are certainly in effect and w of the
-//! new standbys have flushed everything written until then, the old electorates are removed from the record.
-//! A member that does not stream is never added (I8, I9).
+//! electorate is added to the record. Then the names are set. Last, the old electorates are removed from the
+//! record. That step waits until the names are certainly in effect, and w of the new standbys (as many as a
+//! commit needs) have flushed everything written until then. Only streaming members are added (I8, I9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::asynchronous;
 use super::context::{DecisionContext, names_for};
 
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
-/// In bytes. Heavy load writes this much in a few seconds.
+/// How many bytes a standby may lag when it joins. Heavy load writes this much in a few seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
 
 /// Remembers the health of each standby's stream, and a WAL position from after the names took effect.
@@ -57,8 +57,8 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
     match &mut ctx.memory.names_in_force {
         Some((names, at)) if *names == primary.names => {
-            // Take the position from a later view than the first one with these names. It was then certainly
-            // read after the names took effect, in whatever order the driver probes.
+            // Take the position only from the second view that shows these names. In the first view, the
+            // driver may have read the position before the names took effect.
             at.get_or_insert(primary.flushed);
         }
         other => *other = Some((primary.names.clone(), None)),
@@ -89,8 +89,8 @@ pub(super) fn members_flushed_to(
 }
 
 /// Whether the older electorates can be removed: the names of the newest are in effect, and w of its members
-/// have flushed everything written before that. Until the gate first opens, this term's first WAL record is
-/// enough (I8).
+/// have flushed everything written before that. Before the gate first opens, they only need to have flushed
+/// this term's first WAL record (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -131,8 +131,8 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
             // The names of the previous change are still being set. If the electorate changed back now, the
-            // old names would look like the wanted ones, and the record would be narrowed to them just as the
-            // pending names take effect.
+            // old names would seem to be the wanted ones. The leader would then remove the other electorate
+            // from the record, just as that electorate's names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -224,8 +224,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     let others = settings.electable.iter().filter(|name| **name != me.name).count();
     let floor = (settings.acks as usize).min(others);
     if settings.when_short == WhenShort::Block && members.len() < floor {
-        // Keep the missing members, because under `block` commits must wait for as many as the user asked
-        // for.
+        // Under `block`, commits must wait for the configured number of standbys, so keep the missing ones.
         members.extend(newest.members.iter().cloned());
         return Electorate::new(me, members, settings.acks.max(newest.acks));
     }

@@ -1,9 +1,9 @@
 //! Decides when a running leader must stop itself (§5, I14, I15).
 //!
-//! In quorum mode no commit depends on fencing, because a deposed leader no longer gets w acknowledgements.
-//! Fencing limits how long clients can read from such a leader. Losing only the API server never fences a
-//! leader. Losing its peers does not fence a leader whose newest electorate is empty, because no other member
-//! can be elected.
+//! In quorum mode no commit depends on fencing, because too few standbys acknowledge a deposed leader's
+//! commits. Fencing limits how long clients can read from such a leader. A leader that loses only the API
+//! server keeps running. So does a leader whose newest electorate is empty, even if it also loses its peers,
+//! because no other member can be elected.
 
 use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
@@ -33,8 +33,8 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Whether PostgreSQL does not answer and was a primary when it last did. A server that has never answered
-/// this agent counts as a primary after `fence`, if the promise says that this life has led.
+/// Whether PostgreSQL does not answer and was a primary when it last did. If it has never answered this agent
+/// but the promise says that this life has led, it counts as a primary after the `fence` timeout.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
@@ -114,8 +114,8 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The latest instant at which w members of the electorate in effect had heard this leader and were not
-/// sealed. At that instant, too few members were left to seal for any election.
+/// The latest instant at which as many standbys as a commit needs had heard this leader and were unsealed. No
+/// election can have been won by then, because the remaining standbys are too few.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

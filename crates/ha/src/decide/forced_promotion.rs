@@ -1,12 +1,13 @@
 //! A promotion that a human forces with `allowDataLoss` when no election can be won (§1, "not covered").
 //!
 //! The request names a member and the epoch that the human saw. It is granted at most once, because every
-//! promotion ends that epoch, and so does a leader that is still serving. The member first waits for a safe
-//! election. It refuses while another member has a longer log, and it records what was lost.
+//! promotion raises the epoch. A leader that is still serving raises the epoch, too, to void the request. The
+//! named member first waits for a safe election. It refuses while another member has a longer log, and it
+//! records what was lost.
 //!
-//! From then on only this member's copy counts. Until its epoch is committed, every election needs its seal,
-//! so that a later election cannot lose the commits that it kept. WAL that other members hold beyond its log
-//! has diverged, as after any promotion. See the tests `forced_*` and the simulator's mutations `force-*`.
+//! After the promotion, only this member's copy counts. Until the new epoch is committed, every election
+//! needs this member's seal, so that the commits in its copy cannot be lost, too. WAL that other members hold
+//! beyond its log has diverged, as after any promotion. See the tests `forced_*` and the mutations `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -134,8 +135,8 @@ fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>,
     leader.into_iter().chain(recorded).chain(others).max().map(|furthest| furthest.0.saturating_sub(kept.0))
 }
 
-/// Raises the epoch if a forced promotion names it although this leader is serving. Otherwise the request
-/// could be granted later, when it would lose more.
+/// Voids a request for a forced promotion by raising the epoch, because this leader is still serving.
+/// Otherwise the request could be granted later, when it would lose more commits.
 pub(super) fn end_requested_epoch(ctx: &mut DecisionContext<'_>) {
     let epoch = ctx.epoch();
     if ctx.view.settings.forced.as_ref().is_none_or(|forced| forced.epoch != epoch) || !ctx.may_swap() {

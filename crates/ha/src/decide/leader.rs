@@ -1,8 +1,8 @@
 //! The duties of a running leader, in the order in which they become due (§4 steps 8 and 9, §6).
 //!
-//! The leader admits no client until w standbys of the newest electorate have flushed the first WAL record of
-//! this start, `synchronous_standby_names` is in effect, and the next transaction id has been read (I13). In
-//! a steady state it writes nothing to the API server (L2).
+//! The leader admits no client until enough standbys of the newest electorate have flushed the first WAL
+//! record of this start, `synchronous_standby_names` is in effect, and the next transaction id has been read
+//! (I13). In a steady state it writes nothing to the API server (L2).
 
 use std::collections::BTreeSet;
 
@@ -53,8 +53,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
 }
 
 /// Orders slots and roles for every peer that was heard recently, so that an empty volume can be cloned at
-/// once. A slot for a silent member would only retain WAL. Members that are not needed to open the gate wait
-/// until the gate is open, or for a short time at most.
+/// once. A slot for a silent member would only retain WAL. While the gate is closed, members outside the
+/// electorate are postponed for a short time.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -76,8 +76,8 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// This requires a record that this agent has read. An older record from the promise may name an electorate
-/// that has since been removed, and an election could miss the commits that this electorate acknowledges.
+/// The record must come from the API server. The copy in the promise may name an electorate that has since
+/// been removed, and an election could miss the commits that such an electorate acknowledges.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -92,8 +92,8 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Allows other members to rewind to this leader once its epoch is committed (I12).
 ///
 /// Under `block` the electorate keeps members that must rewind before they can flush anything. If the epoch
-/// cannot be committed without them, they may rewind earlier. This puts their copies at risk, but the cluster
-/// would otherwise be stuck forever. No commit depends on I12.
+/// cannot be committed without them, they may rewind earlier. This puts their copies at risk, but no
+/// acknowledged commit, and the cluster would otherwise be stuck forever.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -145,8 +145,8 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod does not publish again after its route was removed. It still leads for a moment
-        // (K3), but each change of the slice delays the next one, which will point at the new leader (K4).
+        // A terminating pod still leads for a moment (K3), but does not restore its route once it is removed.
+        // Each change of the EndpointSlice would delay the change to the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }

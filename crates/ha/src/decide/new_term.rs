@@ -62,8 +62,8 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
 }
 
 /// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
-/// that clients do not wait for dead ones. With `everybody`, which `block` sets, they are all members of the
-/// old electorate, with at least as many acks as before.
+/// that clients do not wait for dead ones. With `everybody` (under the setting `block`), they are all members
+/// of the old electorate, with at least as many acks as before.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,
@@ -91,9 +91,9 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // A member that must rewind first cannot acknowledge before the epoch is committed (I12). In a
-        // switchover the winner is known before the others have sealed themselves, so a member also counts if
-        // it is about to seal and its log is not longer than the winner's.
+        // Leave out members that must rewind first: they cannot acknowledge before the epoch is committed
+        // (I12). In a switchover, the winner is known before its peers have sealed themselves. So also accept
+        // a member that is about to seal, if its log is not longer than the winner's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

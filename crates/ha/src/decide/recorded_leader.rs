@@ -62,10 +62,10 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// The token is void if the member has sealed itself against that epoch while the response was delayed,
-/// because its seal report may count in the next election (I2). A token from a term that the member has
-/// already led, such as that of a renewal, is void too, because the member told its peers to elect when its
-/// PostgreSQL went down.
+/// The token is void if the member sealed itself against that epoch while it waited for the response, because
+/// the seal may count in the next election (I2). The token is also void if the member has already led in that
+/// epoch, as with the token of a lease renewal: when its PostgreSQL went down, the member told its peers to
+/// elect a successor.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -76,8 +76,8 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
 }
 
 /// Whether the fence token may still arrive, because a watch can show a won record before the request is
-/// answered. If the member sealed itself meanwhile, it would have to win again. If it released its term, it
-/// could still lead in that term a moment later, beside a successor that relied on the release.
+/// answered. The member must wait for the token. If it sealed itself, it would have to win again. If it told
+/// its peers to elect a successor, the late token could make it lead beside that successor.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -94,7 +94,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         && view.promise.bootstrap != Bootstrap::Empty;
     if holds_token(ctx) && completed && !view.terminating {
         if asynchronous::lease_is_over(ctx) {
-            // The response took so long that the primary would have to stop at once.
+            // The response was so late that the lease has already expired, so swap again.
             raise_epoch(ctx);
         } else {
             start_primary(ctx);

@@ -19,7 +19,7 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// The delay between the early rewinds of two members, so that each hears whether the previous one has begun.
+/// Staggers rewinds before the epoch is committed, so that each member hears whether another has begun.
 const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
 const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
@@ -64,9 +64,8 @@ pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Stops a rewound directory if the leader has removed the WAL that would make it consistent. PostgreSQL
-/// would ask for that WAL for ever. The stopped directory is then cloned anew. Returns whether it was
-/// stopped.
+/// Stops PostgreSQL if the leader has removed the WAL that this rewound directory needs to become consistent.
+/// PostgreSQL would request that WAL forever, so the directory must be cloned anew. Returns true if it stops.
 pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
     let needs = ctx.view.promise.catching_up.and(ctx.view.rewound_wal_end);
     let removed = needs.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins);
@@ -172,9 +171,9 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 
 /// Whether this member may rewind before the epoch is committed.
 ///
-/// The members that are needed to commit the epoch go first, one at a time, so that only one copy is lost if
-/// the leader dies meanwhile. If that does not help, other electable members follow. All members get the
-/// permission at the same moment, so each waits for its own time slot.
+/// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The members that
+/// are needed to commit the epoch go first, and other electable members later. The leader gives its
+/// permission to all members at once, so each waits for its own time slot.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
@@ -225,10 +224,10 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 
 /// Returns the leader if this directory may be replaced with a clone of it.
 ///
-/// Usually a third member must stream from the leader, too (S6). If none does for a while, the leader's epoch
-/// must be committed, or impossible to commit without this member. The leader's log then holds every commit
-/// that was ever acknowledged. Elections stay safe meanwhile, because this member reports no position until
-/// its new copy is consistent.
+/// Usually a third member must be streaming from the leader (S6). After a timeout, it is enough that the
+/// leader's epoch is committed, or that committing it needs this member. The leader's log then holds every
+/// commit that was ever acknowledged. Elections stay safe during the clone, because this member reports no
+/// position until its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;

@@ -125,14 +125,14 @@ fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     ctx.order_paced(RESTART_INTERVAL, ServerAction::StartStandby);
 }
 
-/// The time until which work is postponed if the new leader does not need it to open its gate.
+/// Until this time, members postpone work that does not help the new leader to open its gate.
 pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
     ctx.epoch_seen_at().after(GATE_HEAD_START)
 }
 
-/// Whether this member delays its start in favor of a new leader. Startup and recovery load disks and CPUs
-/// that the leader and its clients may share. A member of the electorate never waits, and other members wait
-/// briefly. If the leader has fewer acks than the user wants, the wait ends once the epoch is committed.
+/// Whether this member delays its start, which would load disks and CPUs that a new leader may share. Only
+/// members outside the electorate wait, and only briefly. If the electorate has fewer standbys than the
+/// configured `acks`, the wait ends as soon as the epoch is committed.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -147,9 +147,9 @@ fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Stops a rewound directory whose leader was replaced before the directory became consistent, so that it is
-/// restarted or repaired. Such a server cannot be pointed at another leader while it runs. It gets some time
-/// first, because it may already have all the WAL that it needs.
+/// Stops PostgreSQL on a rewound directory if the leader changed before the directory became consistent. Such
+/// a server cannot switch to the new leader while it runs, so it must be restarted or repaired. It gets some
+/// time first, because it may already have all the WAL that it needs.
 fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     let promise = &ctx.view.promise;
     if promise.catching_up.is_none() || promise.last_epoch >= ctx.epoch() {
@@ -164,8 +164,7 @@ fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
 }
 
-/// Follows the leader unless this log has diverged. Otherwise ends the stream, finds the end of the log, and
-/// repairs the directory.
+/// Follows the leader. If this log has diverged, ends the stream and repairs the directory instead.
 fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     if !may_follow(ctx) {
         return;

@@ -21,15 +21,14 @@ use super::context::DecisionContext;
 /// take longer, as long as it never stalls for this long.
 pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns why this member suspects the recorded leader, if it does. Also remembers the leader's signs of
-/// life.
+/// Returns why this member suspects the recorded leader, if it does. Also notes the leader's signs of life.
 pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     let (record, now) = (ctx.record(), ctx.now);
     let leader = record.leader.as_ref()?;
     if let Some(peer) = ctx.leader_peer() {
         let said = &peer.announcement;
         let current = said.record_epoch >= record.epoch;
-        // The leader has released its term, or a later life of it is running, so the recorded life has ended.
+        // The recorded life no longer leads: it has given up its term, or a later life is running.
         if current && (said.released || said.boot != leader.boot) && ctx.is_fresh(peer) {
             return Some(Reason::LeaderReleased);
         }
@@ -73,8 +72,7 @@ fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }
 
-/// Whether the members that suspect this epoch's leader or are sealed above it, this one included, could win
-/// an election.
+/// Whether this member and the peers that suspect the leader or are sealed could win an election together.
 pub(super) fn is_shared(ctx: &DecisionContext<'_>, epoch: Epoch) -> bool {
     if !ctx.holds(Rule::PreVote) {
         return true;

@@ -5,8 +5,8 @@
 //! complete log wins at once. Because the successor is named in advance, it can prepare while the leader
 //! stops, and the other standbys let it go first.
 //!
-//! A leader does not stop for a requested switchover until a successor is available. The leader of a
-//! terminating pod stops regardless.
+//! A leader does not stop for a requested switchover until a successor is available. If its pod is
+//! terminating, the leader stops even without a successor.
 
 use std::cmp::Reverse;
 use std::time::Duration;

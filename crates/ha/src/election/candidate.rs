@@ -193,9 +193,8 @@ impl Candidate {
     }
 
     /// Creates the missing Lease. A leader recreates it with its own term. Any other candidate creates it
-    /// empty, because a Lease that never existed looks the same as one that was just deleted. The candidate
-    /// then waits as for a silent holder, and the unchanged version proves that no other candidate took the
-    /// Lease meanwhile.
+    /// without a holder, because the Lease may just have been deleted under a holder that still acts. That
+    /// candidate then waits for one TTL. An unchanged version proves that nobody took the Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -326,7 +325,8 @@ impl Candidate {
         if !self.rules.hold(Rule::EpochGrows) {
             return record.content.epoch.unwrap_or(1);
         }
-        // An epoch is never above the version it was written at, and versions grow over deletions.
+        // A recreated Lease has no epoch, so start from its version. No earlier epoch is higher: an epoch
+        // never exceeds the version of its Lease, and versions keep growing across deletions.
         let floor = record.number().filter(|_| self.rules.hold(Rule::EpochFromVersion));
         let recorded = record.content.epoch.or(floor).unwrap_or(0);
         recorded.max(self.highest).saturating_add(1)
@@ -456,8 +456,7 @@ impl Candidate {
     /// Handles the outcome of `request`, which was sent at `started`.
     pub fn answered(&mut self, request: &Request, started: Instant, answer: ElectionAnswer, now: Instant) {
         if let Request::Create(content) | Request::Replace { content, .. } = request {
-            // The request may have taken effect, so the next attempt needs another stamp, even on a new
-            // Lease.
+            // The write may have taken effect, so never reuse its renewal count, even on a new Lease.
             self.last_renewal = self.last_renewal.max(content.renewal);
         }
         match (answer, request) {
@@ -546,7 +545,7 @@ impl Candidate {
             }
             _ => (now, made),
         };
-        // An empty Lease in place of a deleted one does not end the term of the deleted one's holder.
+        // If this candidate's Lease was deleted and recreated without a holder, its term continues.
         let anew = self.rules.hold(Rule::NeverHeldIsUnknown)
             && record.content.holder.is_none()
             && self.leads(now)
@@ -596,8 +595,7 @@ impl Candidate {
 
 #[cfg(test)]
 impl Candidate {
-    /// Resets times and counters to reduce the number of states. In the test, they only affect when the
-    /// candidate reads.
+    /// Shrinks the test's state space by resetting times and counters that only affect when reads happen.
     pub(super) fn forget_times(&mut self) {
         (self.confirmed, self.learned_at, self.renewed_at) = (None, Instant(0), Instant(0));
         (self.failures, self.renewals) = (0, 0);

@@ -10,8 +10,7 @@ use crate::types::{Instant, Version};
 pub struct Candidacy {
     /// The name that applications see.
     pub name: String,
-    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because observers are not
-    /// listed.
+    /// A higher priority takes a free Lease sooner. Never 0, because such candidates are not listed.
     pub priority: u32,
 }
 
@@ -20,7 +19,7 @@ pub struct Candidacy {
 pub struct Content {
     /// The identity of the holder; `None` when it was released or never held.
     pub holder: Option<String>,
-    /// The epoch of the last term; `None` when it was never held under these rules.
+    /// The epoch of the last term; `None` if no candidate of this protocol has held the Lease.
     pub epoch: Option<u64>,
     /// Changes with each renewal. Other candidates only test it for equality, together with holder and epoch.
     pub renewal: u64,
@@ -85,7 +84,6 @@ pub enum ElectionAnswer {
     Unknown,
 }
 
-/// A candidate's next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     /// Send this request now.

@@ -72,8 +72,7 @@ struct SearchState {
     /// Requests whose sender gave up and which may still land.
     late: Vec<Option<Request>>,
     deleted: bool,
-    /// The number of attempted writes. Each has its own stamp, so the state space is infinite without a
-    /// bound.
+    /// The number of attempted writes. It needs a bound, because every attempt creates new states.
     tried: u64,
 }
 
@@ -204,8 +203,7 @@ impl SearchState {
 /// candidate leads, and the first state with two leaders.
 fn explore(times: Times, rules: Rules, bounds: SearchBounds) -> (usize, usize, Option<SearchState>) {
     let mut seen = HashSet::new();
-    // Only a 64-bit hash of each state is stored. At this size, a collision has a probability of about
-    // 10^-12.
+    // Store only a 64-bit hash of each state. At this size, the chance of a collision is about 10^-12.
     let hash = |world: &SearchState| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
     let mut taken_over = 0;
     let mut open = vec![SearchState::new(times, rules)];

@@ -103,7 +103,7 @@ impl Times {
         (self.ttl / 50).min(Duration::from_millis(100))
     }
 
-    /// How long a released Lease is reserved for its new holder.
+    /// How long a released Lease is reserved for the named successor.
     pub(super) fn reservation(&self) -> Duration {
         (self.ttl / 5).min(SECOND)
     }

@@ -17,17 +17,14 @@ pub enum Heal {
     /// The kubelet checks whether a terminating pod has ended.
     Terminated(usize, u64),
     Cut(usize),
-    /// A zombie ends.
     Zombie(usize),
     Electable(usize),
-    /// The operator is no longer paused.
     Paused,
     /// A human withdraws a forced promotion.
     Forced,
     /// A human restores the record.
     Record,
-    /// The operator's time to restore a lost record is over. If the record is still lost, a human restores
-    /// it.
+    /// The operator's deadline for restoring a lost record has passed, so a human restores it if needed.
     RecordIsBack,
     /// A human checks whether the recorded leader's last life has surely ended.
     Attest,

@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// A human forces this member to lead after this epoch.
+    /// A human forces this member to lead, in a request that names `epoch`.
     pub(crate) fn request_forced_promotion(&mut self, m: usize, epoch: ha::Epoch) {
         let Some(member) = self.members.get(m).map(|member| member.name.clone()) else { return };
         self.say(|| format!("FAULT a human wants {member} to lead after epoch {epoch}, whatever is lost"));
@@ -114,8 +114,8 @@ impl World {
                     .is_some_and(|(old, _)| old.is_older_than(now) && (old.epoch == now.epoch) == same_epoch)
             })
             .collect();
-        // A member that has not seen the newest record cannot notice the restore, and no protocol survives
-        // that.
+        // Restore only if every member has seen the newest record. Otherwise a member could not notice the
+        // restore, and no protocol survives that.
         let seen = self
             .members
             .iter()

@@ -1,8 +1,8 @@
 //! Faults that wait for a rare event, such as a step of a promotion or a swap that has just taken effect.
 //!
-//! A random fault hits such a window of milliseconds in one seed of a thousand, a triggered fault in most
-//! seeds. A triggered fault does only what could also happen by chance: a crash, a cut connection, or a lost
-//! or late response. `mutation.rs` lists the rules that matter only in such windows.
+//! Such a window lasts milliseconds. A random fault hits it in one seed of a thousand, but a triggered fault
+//! hits it in most seeds. A triggered fault does only what could also happen by chance: a crash, a cut
+//! connection, or a lost or late response. `mutation.rs` lists the rules that matter only in such windows.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -16,8 +16,7 @@ use crate::world::World;
 /// The event that triggers a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Moment {
-    /// A step of a promotion: history files written, PostgreSQL signaled, signal file removed, or recovery
-    /// left.
+    /// A promotion has written history files, signaled PostgreSQL, removed the signal file, or left recovery.
     Step,
     /// A win took effect, and the winner will not get the response.
     Won,
@@ -31,7 +30,7 @@ pub(crate) enum Moment {
     Prolonged,
     /// A lease was renewed, and its holder's agent will die before the next renewal.
     Forgotten,
-    /// An electorate was widened.
+    /// An electorate was added to the record ("widened").
     Widened,
     /// An electorate was widened for a setting that the user will change back.
     Turned,
@@ -39,11 +38,11 @@ pub(crate) enum Moment {
     Joined,
     /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
-    /// An electorate was narrowed before the leader had the widened record on disk.
+    /// The old electorates were removed before the leader had the widened record on disk.
     Narrowed,
     /// An electorate was widened, and only its leader will learn of it.
     Unkept,
-    /// A deleted record was restored, and two members that alone hold some commits will lose their power.
+    /// A deleted record was restored, and the only two members with the latest commits will lose power.
     Restored(usize, usize),
 }
 
@@ -61,21 +60,19 @@ pub enum FollowUp {
     Agent(usize),
     /// The API server answers again, and this member's agent asks it at once.
     ApiBack(usize),
-    /// The agent is killed, sometimes PostgreSQL too. After it has read the record once, it is cut off.
+    /// The agent is killed, sometimes with PostgreSQL. The new agent reads the record once and is cut off.
     Forgets(usize),
     /// The operator's view becomes stale for a while.
     Behind,
     Node(usize),
-    /// The record is deleted.
     Deleted,
     /// The recorded leader loses its power.
     Leader,
     /// A member loses its power.
     Dies(usize),
-    /// Only the second member, a standby, still reaches the first, the leader.
+    /// Holds a leader and a standby. All other members are cut off from that leader.
     OneIsHeard(usize, usize),
-    /// The record is deleted and all agents restart. Only this leader and its new standby have the latest
-    /// commits.
+    /// The record is deleted and all agents restart. Only the given leader and standby have all commits.
     Forgotten(usize, usize),
     /// Only two members are left, and a human forces the first of them to lead.
     TwoLeft(usize, usize),
@@ -127,8 +124,7 @@ impl World {
         self.arm_trigger(Moment::Prolonged, 1);
     }
 
-    /// The leader's agent restarts and so forgets when it renewed its lease, reads the record, and is then
-    /// cut off.
+    /// The leader's agent restarts, forgets when it renewed its lease, reads the record, and is cut off.
     pub(super) fn forget_renewal(&mut self) {
         if self.settings.mode == DurabilityMode::Async {
             self.arm_trigger(Moment::Forgotten, 1);
@@ -187,7 +183,7 @@ impl World {
         self.say(|| format!("FAULT other wishes: acks {}", self.settings.acks));
     }
 
-    /// The leader dies while one standby is behind, and so does its successor.
+    /// The leader dies while one standby is behind. Then the leader's successor dies, too.
     pub(super) fn leave_laggard_behind(&mut self) {
         let (less, moment) = (self.any_member(), self.dice.permille(500));
         let Some(leader) = self.leader().filter(|leader| *leader != less) else { return };
@@ -206,8 +202,8 @@ impl World {
         self.dice.millis(100, 1_500)
     }
 
-    /// Leaves two members, one of which lags. A human forces the other one to lead, and it loses power right
-    /// after its win.
+    /// Leaves two members, one of which lags. A human forces the up-to-date member to lead, and that member
+    /// loses power right after its win.
     pub(super) fn leave_two_members(&mut self) {
         let (left, less) = (self.any_member(), self.any_member());
         let Some(leader) = self.leader().filter(|leader| *leader != left && *leader != less) else { return };
@@ -330,8 +326,7 @@ impl World {
         None
     }
 
-    /// Called when a member learns that its renewal succeeded. If a fault delayed the response, cuts the
-    /// member off.
+    /// Called when a member learns that its renewal succeeded. Cuts it off if a fault delayed the response.
     pub(crate) fn on_late_answer(&mut self, m: usize) {
         if self.api.deaf.remove(&m).is_some() && !self.calm {
             self.cut_off_for_long(m);
@@ -468,8 +463,7 @@ impl World {
         }
     }
 
-    /// Called right after a write of the record. Returns the delay of the writer's answer, if a fault delays
-    /// it.
+    /// Called right after a write of the record. Returns the delay of the response, if a fault delays it.
     pub(crate) fn on_record_written(&mut self, m: usize, purpose: Purpose) -> Option<u64> {
         let often = match purpose {
             Purpose::Win | Purpose::Force => 800,

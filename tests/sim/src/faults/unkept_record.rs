@@ -26,8 +26,7 @@ impl World {
         self.later(shrunk, Event::PodStart { m });
     }
 
-    /// Called when `joined` was added to the electorate. Only the leader sees that record, and stores it
-    /// late.
+    /// Called when `joined` was added to the electorate. Only the leader sees that record and stores it late.
     pub(super) fn delay_keeping(&mut self, leader: usize, joined: usize) {
         self.say(|| format!("FAULT pg-{leader}: what it keeps of the record is written late"));
         let agent = self.pod_mut(leader).and_then(|pod| pod.agent.as_mut());

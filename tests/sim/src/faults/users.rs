@@ -20,7 +20,7 @@ impl World {
     }
 
     /// Called when the pod has ended. Replaces the volume if its claim was deleted, and returns whether it
-    /// did. The user keeps a volume that the cluster cannot spare (§3).
+    /// did. A volume that the cluster cannot spare is kept, because no protocol survives that loss (§3).
     pub(super) fn loses_claim(&mut self, m: usize) -> bool {
         let spare = self.can_spare(m);
         let Some(member) = self.members.get_mut(m) else { return false };
@@ -44,8 +44,7 @@ impl World {
         }
     }
 
-    /// Users lower `synchronous_commit` for roles or databases, so nothing is promised for their commits
-    /// (P15).
+    /// Users lower `synchronous_commit` for roles or databases, so their commits may be lost (P15).
     pub(super) fn lower_synchronous_commit(&mut self) {
         self.weak_commits = self.dice.between(200, 1000);
         let until = self.dice.millis(2_000, 20_000);

@@ -1,9 +1,9 @@
 //! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
 //! A member's identity is its pod's name and its volume's incarnation, so the record names neither of the two
-//! new pairs. Their seals count for no electorate, and no commit depends on either volume (§2). Nothing may
-//! be lost, and the cluster must recover once the leader has added the two members again or the volumes are
-//! swapped back.
+//! new pairs. The seals of the new pairs therefore count for no electorate, and no commit depends on them
+//! (§2). Nothing may be lost, and the cluster must recover once the leader has added the two members again or
+//! the volumes are swapped back.
 
 use ha::MemberId;
 

@@ -1,6 +1,6 @@
 //! Checks how much an asynchronous failover lost, by comparing the logs (§1.2).
 //!
-//! A winner lacks at most `maxLag` of what the record says that the old leader wrote (A2). A switchover loses
+//! A winner is at most `maxLag` behind the old leader's position in the record (A2). A switchover loses
 //! nothing while a member with the complete log may still win (A3).
 
 use ha::{Handover, Record};
@@ -16,12 +16,11 @@ pub(crate) fn max_lag(seed: u64) -> u64 {
 
 /// How many records may be written between two announcements.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// How long a switchover must lose nothing. An incomplete successor waits ten seconds from when it learns of
-/// the switchover, but its clock may run fast.
+/// How long a switchover must lose nothing. A successor with an incomplete log waits ten seconds from when it
+/// learns of the switchover, but its clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
-    /// Remembers when a switchover was announced.
     pub(crate) fn judge_planned(&mut self, handover: Option<&Handover>) {
         self.oracle.planned_at = handover.map(|_| self.now);
     }
@@ -44,8 +43,8 @@ impl World {
             return;
         };
         let Some(winner) = self.data(m) else { return };
-        // Two processes of one volume may run. The old leader is the one whose log the winner's continues.
-        // The volume may have another member's name by now.
+        // Find the old leader by incarnation, because its volume may belong to another member by now. If two
+        // processes run on that volume, take the one whose log shares the most with the winner's.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };

@@ -1,9 +1,9 @@
 //! Checks that a primary that cannot be confirmed stops itself (I14).
 //!
-//! The check uses the state of the network and the promises, not what the primary heard. A primary has no
-//! authority while neither the API server nor w unsealed members can answer it. The members need not answer
-//! at the same moment, because a member that is unsealed now was also unsealed earlier. The primary may
-//! continue without authority for `fence`, by its own clock.
+//! The check uses the state of the network and the promises, not what the primary heard. A primary has
+//! authority while the API server can answer it, or as many unsealed members as a commit needs. The members
+//! need not answer at the same moment, because a member that is unsealed now was also unsealed earlier. The
+//! primary may continue without authority for `fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,7 @@ type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 pub(super) struct Confirmed {
     /// The lives of the primary's agent and PostgreSQL.
     lives: (u64, u64),
-    /// The last time that the API server or enough members could confirm it, or that it needed no
-    /// confirmation.
+    /// The last time that the primary needed no confirmation, or the API server or peers could give one.
     at: u64,
     /// The last time that each other volume could confirm it.
     by: BTreeMap<Incarnation, u64>,
@@ -61,8 +60,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move the time back: an earlier confirmation still proves that no other member led
-                    // until then.
+                    // Never move the time back: a confirmation proves that nobody else led before it.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(

@@ -12,7 +12,7 @@ use ha::DurabilityMode;
 
 use crate::world::World;
 
-/// Maps the id of each acknowledged WAL record to the newest id at that time. Ids grow with time.
+/// Maps the id of each acknowledged WAL record to the newest id when it was acknowledged. Ids grow with time.
 #[derive(Debug, Default)]
 pub(super) struct ClientNotes(BTreeMap<u64, u64>);
 

@@ -1,5 +1,5 @@
 //! Checks that a new electorate is added beside the old ones, that old ones stay as long as they are needed
-//! (I8, I9), and that no member rewinds before then (I12).
+//! (I8, I9), and that no member rewinds before the leader's epoch is committed (I12).
 //!
 //! The checks run when a swap takes effect and when a rewind begins.
 
@@ -37,8 +37,8 @@ impl World {
         holders.count() + members.difference(&living).count()
     }
 
-    /// Judges a change of the electorates: one is added beside the others, and all old ones leave at once,
-    /// when the newest holds everything (I8, I9).
+    /// Checks a change of the electorates. A new one must be added beside the old ones. The old ones must be
+    /// removed together, and only once the newest holds every commit (I8, I9).
     pub(super) fn judge_joint_change(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let left: Vec<&Electorate> =
             old.electorates.iter().filter(|one| !new.electorates.contains(one)).collect();
@@ -92,8 +92,8 @@ impl World {
 
     /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
     /// destroys a copy (I12). Under `block`, members may rewind earlier, after a delay, if the epoch cannot
-    /// be committed without them. Only the tests in `ha` check that they rewind one at a time, because two
-    /// members that do not hear each other may begin at once.
+    /// be committed without them. This check does not require one rewind at a time, because two members that
+    /// do not hear each other may begin together. The tests in `ha` cover that rule.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {

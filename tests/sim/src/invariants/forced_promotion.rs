@@ -25,8 +25,8 @@ impl World {
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
-    /// Checks that a forced win happens once, by the member and after the epoch that the human named (F1).
-    /// WAL records that this member lacks are given up, and all others must still survive.
+    /// Checks that a forced win happens only once, and only for the member and epoch in the request (F1). WAL
+    /// records that this member lacks are given up, and all others must still survive.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

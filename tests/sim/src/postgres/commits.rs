@@ -9,7 +9,7 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// Sets new names. Some processes use them at once, all of them only later.
+    /// Sets new names. Some processes use them at once, and the rest after a delay.
     pub fn set_names(&mut self, m: usize, names: Names) {
         let stalled = self.dice.permille(150);
         let delay = if stalled { self.dice.millis(400, 4_000) } else { self.dice.millis(5, 300) };

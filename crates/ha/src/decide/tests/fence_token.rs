@@ -47,8 +47,7 @@ fn a_winner_releases_its_term_only_when_its_promotion_has_failed() {
     ));
     let under_way = decide(&mut memory, &View { promoting: true, ..view.clone() }, NOW);
     assert!(!under_way.released && under_way.suspects.is_none(), "{under_way:?}");
-    // The promotion failed and the token is used up. Only this member knows that yet, so it releases the
-    // term.
+    // The promotion failed and the token is used up. The peers cannot know that, so the winner tells them.
     let failed = decide(&mut memory, &view, NOW);
     assert!(failed.released && failed.suspects == Some(Epoch(2)), "{failed:?}");
 }
