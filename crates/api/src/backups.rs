@@ -1,8 +1,8 @@
 //! `PostgresBackup`: one backup of a cluster, made by schedule or on demand.
 //!
-//! An object without `spec.existing` requests a backup. The operator passes it on as a [`BackupRequest`], and
-//! the leader's agent makes the backup and reports it in the status of the PostgresCluster. For every other
-//! backup in that status, the operator creates an object with `spec.existing`.
+//! An object without `spec.existing` requests a backup. The operator passes a [`BackupRequest`] to the
+//! leader's agent, which makes the backup and reports it in the status of the PostgresCluster. For each
+//! reported backup that no object requested, the operator creates an object with `spec.existing`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{CustomResource, KubeSchema};
@@ -45,8 +45,7 @@ pub struct PostgresBackupSpec {
     /// The cluster, in the namespace of this object.
     pub cluster: BackedUpCluster,
 
-    /// The type of backup. As long as the repository has no full backup, a full one is made regardless of
-    /// this field.
+    /// The type of backup. If the repository has no full backup yet, a full one is made instead.
     #[serde(rename = "type", default = "incremental")]
     pub kind: BackupType,
 
@@ -55,8 +54,7 @@ pub struct PostgresBackupSpec {
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,
 
-    /// Name of a backup that is already in the repository and that this object represents. The operator
-    /// creates such objects.
+    /// Name of the backup in the repository that this object represents. Set by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub existing: Option<String>,
@@ -159,9 +157,9 @@ pub struct StoredBackup {
 }
 
 impl StoredBackup {
-    /// Returns the backups that found damaged pages on the member that they read. A backup that builds on a
-    /// damaged one is left out, because pgBackRest marks it as damaged even if its member is intact.
-    /// `backups` must be oldest first.
+    /// Returns the backups that found damaged pages themselves. A backup that builds on a damaged one is left
+    /// out, because pgBackRest marks it as damaged even if it read only intact pages. `backups` must be
+    /// sorted from oldest to newest.
     pub fn sources_of_damage(backups: &[Self]) -> impl Iterator<Item = &Self> {
         let mut follows_damage = false;
         backups.iter().filter(move |backup| {
@@ -205,8 +203,7 @@ pub struct FailedBackup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRequest {
-    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders know that the request
-    /// is fulfilled.
+    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders do not repeat it.
     pub uid: String,
     /// Name of the repository.
     pub repository: String,

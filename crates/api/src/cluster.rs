@@ -103,8 +103,7 @@ pub use update::{Update, UpdateStrategy};
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
 )]
 pub struct PostgresClusterSpec {
-    /// Major version of PostgreSQL, 15 to 19. When left out, the operator chooses its default once and keeps
-    /// it.
+    /// Major version of PostgreSQL, 15 to 19. When left out, the operator picks its default and keeps it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = ::parameters::NEWEST_MAJOR))]
     #[x_kube(validation = Rule::new(format!("self >= {}", ::parameters::OLDEST_MAJOR)).message(too_old().as_str()))]
@@ -172,8 +171,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub bootstrap: Bootstrap,
 
-    /// Archives the write-ahead log and makes backups. Adding or removing this field replaces every member's
-    /// pod once.
+    /// Archives the write-ahead log and makes backups. Adding or removing this field replaces all pods once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
 
@@ -187,8 +185,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub update: Update,
 
-    /// A pod template that is merged over the generated one. It can add and replace values, but not remove
-    /// any.
+    /// A pod template that is merged over the generated one. It can add and replace values, not remove them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "crate::schema::preserved")]
     pub pod_template: Option<serde_json::Value>,
@@ -202,8 +199,8 @@ pub struct PostgresClusterSpec {
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Makes a rule apply only once there is data (K23). Until then every change is accepted, because it may
-/// correct the error that prevents the first primary.
+/// Makes a rule apply only once the cluster has data (K23). Until then every change is accepted, so that the
+/// user can correct an error that keeps the first primary from being created.
 fn once_there_is_data(rule: &str) -> String {
     format!("!has(self.status) || !has(self.status.systemIdentifier) || ({rule})")
 }
@@ -248,8 +245,8 @@ impl ImagePullPolicy {
 /// What happens to volumes at deletion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// Keeps the claims, the record, the certificate authority, and the Secrets of the superuser and the
-    /// application. A new cluster of the same name adopts them.
+    /// Keeps the volume claims, the record, the certificate authority, and the Secrets of the superuser and
+    /// the application. A new cluster of the same name adopts them.
     #[default]
     Retain,
     /// Deletes everything, including the volumes.

@@ -12,15 +12,15 @@ pub mod types {
     pub const DEGRADED: &str = "Degraded";
     /// True while enough members stream for commits and for the next failover.
     pub const QUORUM_AVAILABLE: &str = "QuorumAvailable";
-    /// False if the operator refuses the spec. The API server refuses other errors at admission.
+    /// False if the operator refuses a spec that the API server has admitted.
     pub const SPEC_VALID: &str = "SpecValid";
     /// True if a roll-out was stopped after its first member and reverted (K12).
     pub const ROLL_OUT_HALTED: &str = "RollOutHalted";
     /// True while a new default image of the operator waits to be rolled out.
     pub const UPDATE_WAITING: &str = "UpdateWaiting";
-    /// True when a member runs an older minor version of PostgreSQL than the operator knows.
+    /// True when a member's minor version of PostgreSQL is older than the newest that the operator knows.
     pub const IMAGE_OUTDATED: &str = "ImageOutdated";
-    /// True when a member runs with parameters that need a restart.
+    /// True when a member needs a restart to apply changed parameters.
     pub const PENDING_RESTART: &str = "PendingRestart";
     /// True while a member keeps diverged WAL that has not been deleted yet (§4 step 10).
     pub const DIVERGED_MEMBER: &str = "DivergedMember";
@@ -49,7 +49,7 @@ pub mod reasons {
     /// The first primary cannot be created before a user corrects something.
     pub const CANNOT_INITIALISE: &str = "CannotInitialise";
     /// The record is missing although volumes exist. It is rebuilt once all members have reported what they
-    /// remember of it; otherwise an administrator must restore it (K15).
+    /// remember of it. If they cannot, an administrator must restore it (K15).
     pub const RECORD_LOST: &str = "RecordLost";
     /// A lost record was restored from the reports of all members (§2).
     pub const RECORD_REBUILT: &str = "RecordRebuilt";
@@ -71,14 +71,14 @@ pub mod reasons {
     pub const NOTHING_KEPT: &str = "NothingKept";
     /// The role, its password or its expiry was changed by SQL, and the operator does not revert that.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
-    /// The cluster was created before this option existed and keeps the old behavior, because clients may
-    /// rely on it.
+    /// The cluster is older than `spec.postgres.superuserLogin` and still lets the superuser log in over the
+    /// network, because clients may rely on that.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";
     /// The members' agent is too old to support what the spec asks for.
     pub const AGENT_TOO_OLD: &str = "AgentTooOld";
     /// The role or database in PostgreSQL matches its resource.
     pub const APPLIED: &str = "Applied";
-    /// PostgreSQL refuses a role or database, or has another one of that name.
+    /// PostgreSQL refuses to create a role or database, or the name is already taken.
     pub const REFUSED_BY_POSTGRESQL: &str = "RefusedByPostgreSQL";
     /// The leader has not created a role or database yet.
     pub const WAITING: &str = "Waiting";
@@ -128,8 +128,7 @@ pub mod reasons {
     pub const NAME_TAKEN: &str = "NameTaken";
     /// The first updated member did not become healthy in time.
     pub const FIRST_MEMBER_UNHEALTHY: &str = "FirstMemberUnhealthy";
-    /// The selector of `pgwrite` or `pgread` was removed, because only the leader may choose their endpoints
-    /// (K1).
+    /// The operator removed a selector from `pgwrite` or `pgread`: only the leader may choose endpoints (K1).
     pub const SELECTOR: &str = "SelectorTakenAway";
     /// Kubernetes refused an object.
     pub const OBJECT_REFUSED: &str = "ObjectRefused";

@@ -24,9 +24,9 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
     all
 }
 
-/// Declares the maximum length of `metadata.name`, which CEL rules on the root object read. Without all of
-/// these declarations, the API server assumes an unlimited length and refuses the rules as too costly. The
-/// limit is that of Kubernetes; the rules set a lower one (K23).
+/// Declares the maximum length of `metadata.name`, which CEL rules on the root object read. Otherwise the API
+/// server assumes an unlimited length and refuses the rules as too costly. It honors the limit only if
+/// `apiVersion`, `kind` and `generateName` are declared too. The rules enforce a lower limit than 253 (K23).
 fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     let text =
         |max_length| JSONSchemaProps { type_: Some("string".to_owned()), max_length, ..Default::default() };
@@ -39,8 +39,8 @@ fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     properties.insert("metadata".to_owned(), metadata);
 }
 
-/// Without `nullable`, CEL's `has()` treats an explicit null as a missing field. Formats that API servers do
-/// not know would cause warnings.
+/// Removes `nullable`, so that CEL's `has()` treats an explicit null as a missing field. Also removes formats
+/// that API servers do not know, which would cause warnings.
 fn remove_nullable_and_unknown_formats(schema: &mut JSONSchemaProps) {
     schema.nullable = None;
     if let Some("uint8" | "uint16" | "uint32" | "uint64" | "uint") = schema.format.as_deref() {

@@ -11,8 +11,7 @@ mod agent_interface;
 
 pub use agent_interface::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 
-/// A role in PostgreSQL. A role that may log in gets a Secret `<name>-login` with the same keys as
-/// `<cluster>-app`.
+/// A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login` with the keys of `<cluster>-app`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "matriarch.dev",
@@ -123,14 +122,12 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[a-z_][a-z0-9_-]*$"))]
     pub owner: String,
 
-    /// Extensions in the database. List each one after those that it depends on. Extensions are never
-    /// dropped.
+    /// Extensions in the database. List each one after its dependencies. Extensions are never dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub extensions: Vec<Extension>,
 
-    /// Privileges of other roles on the tables in the schema `public`, including tables that the owner
-    /// creates later.
+    /// Privileges of other roles on the tables in the schema `public`, including the owner's future tables.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["role".into()]))]
@@ -213,7 +210,7 @@ pub struct SecretKey {
     pub key: String,
 }
 
-/// The operator reports here whether the role or database is in PostgreSQL.
+/// Whether the role or database exists in PostgreSQL as specified. Written by the operator.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectStatus {
@@ -222,14 +219,13 @@ pub struct ObjectStatus {
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
-    /// Digest of the request that the conditions refer to. The conditions are kept until a new leader has
-    /// checked the database.
+    /// Digest of the desired state that the conditions refer to. While it is unchanged, the operator keeps
+    /// the conditions after a failover until the new leader has reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,
 
-    /// Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
-    /// Secret.
+    /// Conditions: `Ready`, and `PasswordsDiffer` if a role's password may differ from that in its Secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -291,8 +287,7 @@ impl Kind {
     }
 }
 
-/// The predefined roles that `memberOf` may name. None of them gives access to the server's files or
-/// programs.
+/// The predefined roles that `memberOf` may name. None gives access to the server's files or programs.
 const GROUPS: [&str; 11] = [
     "pg_checkpoint",
     "pg_create_subscription",

@@ -1,5 +1,4 @@
-//! Durations such as `500ms`, `2s` or `1m30s`, in a notation that the schema, CEL's `duration()` and this
-//! code accept.
+//! Durations such as `500ms`, `2s` or `1m30s`, in a notation that CEL's `duration()` accepts too.
 
 use std::{fmt, str::FromStr};
 

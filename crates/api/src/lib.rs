@@ -1,9 +1,8 @@
 //! The custom resources, and all names and formats that the operator and the agents share.
 //!
-//! This crate defines the schema of the resources (limits, defaults, CEL rules and the messages that users
-//! see), the names of all derived objects, labels, annotations, ports and paths, and [`MemberSettings`], with
-//! which the operator tells members what to do. It has no client for Kubernetes. `tests/crd.rs` checks that
-//! the committed YAML is generated from this code and stays small.
+//! This crate defines the schema of the resources: limits, defaults, CEL rules and their messages. It also
+//! has all shared [`names`], and the [`MemberSettings`] with which the operator instructs members. It has no
+//! client for Kubernetes. `tests/crd.rs` checks that the committed YAML matches this code and stays small.
 
 #![warn(missing_docs)]
 #![expect(
@@ -50,5 +49,5 @@ pub use size::{Size, SizeError};
 pub const GROUP: &str = "matriarch.dev";
 /// The version of the resources, as in `matriarch.dev/v1alpha1`.
 pub const VERSION: &str = "v1alpha1";
-/// The name that marks our objects in `app.kubernetes.io/managed-by` and in slices (K2).
+/// The value of the `managed-by` labels on our objects, including EndpointSlices (K2).
 pub const MANAGED_BY: &str = "matriarch.dev";

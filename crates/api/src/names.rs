@@ -1,8 +1,7 @@
 //! The names of objects, labels, annotations, ports and paths.
 //!
-//! The operator and the agent must agree on them, so neither may build a name itself. A cluster's name has
-//! at most [`MAX_CLUSTER_NAME`] characters, which keeps every derived name within Kubernetes' limit of 63
-//! (tested below).
+//! The operator and the agent must agree on these names, so neither builds one itself. A cluster's name has
+//! at most [`MAX_CLUSTER_NAME`] characters, which keeps every derived name within Kubernetes' limit of 63.
 
 pub mod labels;
 pub mod paths;
@@ -10,7 +9,7 @@ pub mod ports;
 
 /// The longest name of a PostgresCluster (K23).
 pub const MAX_CLUSTER_NAME: usize = 40;
-/// The pool that every cluster has; its StatefulSet has the cluster's own name.
+/// The pool (a group of members with one StatefulSet) that every cluster has.
 pub const DEFAULT_POOL: &str = "default";
 /// The claim template of the data volume. Claims are named `pgdata-<pod>`.
 pub const DATA_CLAIM: &str = "pgdata";
@@ -115,8 +114,8 @@ pub fn repository(cluster: &str) -> String {
     format!("{cluster}-repository")
 }
 
-/// The PostgresBackup that the operator creates for a backup without a request, such as a scheduled one.
-/// Names in the repository look like `20261220-010000F_20261224-010000I`, and the last part alone is unique.
+/// The PostgresBackup that the operator creates for a backup that no object requested, such as a scheduled
+/// one. `backup` looks like `20261220-010000F_20261224-010000I`, and its last part alone is unique.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {
     let own = backup.rsplit('_').next().unwrap_or(backup);
     format!("{cluster}-{}", own.to_ascii_lowercase())
@@ -146,7 +145,7 @@ pub fn server_secret(cluster: &str) -> String {
     format!("{cluster}-server-tls")
 }
 
-/// The Secret with the certificate of the channel between agents, which proves membership (K10).
+/// The Secret with the certificate by which agents prove to each other that they are members (K10).
 pub fn peer_secret(cluster: &str) -> String {
     format!("{cluster}-peer-tls")
 }
@@ -181,7 +180,7 @@ pub fn service_host(service: &str, namespace: &str) -> String {
     format!("{service}.{namespace}.svc")
 }
 
-/// The common name in the peer certificate of a cluster, which the other side checks.
+/// The common name in a cluster's peer certificate. Agents check it when they connect to each other.
 pub fn peer_common_name(cluster: &str, namespace: &str) -> String {
     format!("peer:{namespace}/{cluster}")
 }

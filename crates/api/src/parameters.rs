@@ -1,9 +1,8 @@
 //! Refuses parameters of PostgreSQL that users must not set.
 //!
-//! Names are compared case-insensitively. The check also covers minimum values, and the syntax, so that no
-//! name or value can inject a line into a configuration file. The list of names follows `docs/protocol.md` §2
-//! "Settings". An admission policy of the chart refuses the same names earlier; `tests/crd.rs` compares the
-//! two lists.
+//! The refused names follow `docs/protocol.md` §2 "Settings" and are compared case-insensitively. The chart's
+//! admission policy refuses the same names, and `tests/crd.rs` compares the two lists. This module also
+//! checks minimum values, and that no name or value can inject a line into a configuration file.
 
 /// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;
@@ -65,8 +64,7 @@ pub enum ParameterError {
     },
 }
 
-/// Checks one parameter. The agent repeats the operator's check, because the two may be of different
-/// versions.
+/// Checks one parameter. The agent repeats the operator's check, because their versions may differ.
 pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     let is_word = |word: &str| {
         word.bytes().next().is_some_and(|first| first.is_ascii_alphabetic() || first == b'_')

@@ -1,8 +1,7 @@
 //! A value that users may write without quotes: `max_connections: 200`, `cpu: 0.5`, `jit: off`.
 //!
-//! Numbers keep their decimal notation. YAML parses `on`, `yes` and `true` and their opposites as booleans,
-//! so the original spelling is lost. Booleans become `on` and `off`, which every parameter with such values
-//! accepts.
+//! Numbers keep their decimal notation. YAML parses words such as `on`, `no` and `true` as booleans and loses
+//! their spelling. So booleans become `on` and `off`, which every boolean-like parameter accepts.
 
 use std::fmt;
 
@@ -88,9 +87,9 @@ impl JsonSchema for Scalar {
     }
 }
 
-/// Accepts any value but an object or a list. `x-kubernetes-int-or-string` would refuse `0.5` and `off` with
-/// an unhelpful message, and schemas have no type "string, number or boolean". So the type stays open, and
-/// contradictory bounds exclude objects and lists.
+/// Accepts any value but an object or a list. Schemas have no type "string, number or boolean", and
+/// `x-kubernetes-int-or-string` would refuse `0.5` and `off` with an unhelpful message. So this schema has no
+/// type, and excludes objects and lists by size limits that none of them can meet.
 pub(crate) fn schema_of_scalar(max_length: u32, pattern: &str) -> Schema {
     json_schema!({
         "x-kubernetes-preserve-unknown-fields": true,

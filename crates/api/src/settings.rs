@@ -30,8 +30,8 @@ pub struct MemberSettings {
     #[serde(default)]
     pub members: BTreeMap<String, MemberPlan>,
     /// Members that will stop soon, temporarily or permanently. They leave the electorate, cannot become the
-    /// leader, and start a switchover if they lead. If such a member is not in `members`, it is being removed
-    /// permanently, and its replication slot may be dropped.
+    /// leader, and start a switchover if they lead. One that is missing from `members` is being removed
+    /// permanently, so its replication slot may be dropped.
     #[serde(default)]
     pub handover_away: BTreeSet<String>,
     /// Members that should restart PostgreSQL now *if* changed parameters need a restart. The operator lists
@@ -41,8 +41,8 @@ pub struct MemberSettings {
     /// Settings of PostgreSQL, already checked by [`crate::parameters::check_all`].
     #[serde(default)]
     pub postgres: PostgresSettings,
-    /// `spec.storage.size` in bytes. Members use this or the measured size, whichever is smaller, because a
-    /// volume that is a plain directory reports the size of the whole disk. Older operators do not set it.
+    /// `spec.storage.size` in bytes. It caps the size that members measure, because a volume that is a plain
+    /// directory reports the size of the whole disk. Older operators do not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_bytes: Option<u64>,
     /// When a write is acknowledged.
@@ -51,7 +51,7 @@ pub struct MemberSettings {
     /// When the leader is replaced.
     #[serde(default)]
     pub failover: FailoverSettings,
-    /// Services whose slices the leader writes.
+    /// The Services whose EndpointSlices the leader writes.
     pub services: ServiceSettings,
     /// How the first primary is created, and which role and database the Secret `<cluster>-app` is for.
     #[serde(default)]
@@ -71,14 +71,14 @@ pub struct MemberSettings {
     pub promote: Option<ForcedPromotion>,
 }
 
-/// Forces the election of a member, although acknowledged commits may be lost. It has an effect at most once,
-/// because the election ends the epoch that it names.
+/// Forces the election of a member, although acknowledged commits may be lost. It takes effect at most once,
+/// because it is valid for one epoch and the election ends that epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ForcedPromotion {
     /// The member, by pod name.
     pub member: String,
-    /// The epoch in the status. In any other epoch, this has no effect.
+    /// The only epoch in which this promotion takes effect. The user copies it from the status.
     pub epoch: u64,
 }
 
@@ -102,7 +102,7 @@ pub struct ClusterIdentity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberPlan {
-    /// Pool of the member.
+    /// The pool of the member: the group of members that share its StatefulSet.
     #[serde(default = "default_pool")]
     pub pool: String,
     /// Whether the member may be in electorates and become the leader.
@@ -114,7 +114,7 @@ pub struct MemberPlan {
     /// Among equally good candidates, the one with the highest priority wins.
     #[serde(default)]
     pub priority: i32,
-    /// The host name for TLS (K5). It is never resolved.
+    /// The host name that TLS verifies in the member's certificate (K5). It is never looked up in DNS.
     pub host: String,
     /// The zone of the member's node, for the status. `None` if the operator may not read Nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,10 +131,10 @@ pub struct PostgresSettings {
     pub shared_preload_libraries: Vec<String>,
     /// Lines of `pg_hba.conf`, after the agent's own and before the default.
     pub hba: Vec<String>,
-    /// The Secret that has the values for `$(key)` in options of these lines. Members may read it.
+    /// The Secret that has the values for `$(key)` in options of `hba`. Members may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<String>,
-    /// Where the superuser may log in from. Older operators do not set it, which means from anywhere.
+    /// Where the superuser may log in from. Defaults to anywhere, because older operators do not set it.
     pub superuser_login: SuperuserLogin,
 }
 
@@ -198,7 +198,7 @@ pub struct ServiceSettings {
     /// Whether the primary is listed in `read` too.
     #[serde(default)]
     pub read_includes_master: bool,
-    /// IP families of both Services, `IPv4` and `IPv6`; one slice for each (K2).
+    /// The IP families of both Services: `IPv4`, `IPv6` or both. Each family has its own EndpointSlice (K2).
     #[serde(default = "default_families")]
     pub families: Vec<String>,
 }

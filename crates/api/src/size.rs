@@ -1,5 +1,4 @@
-//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, without milli-bytes and
-//! exponents.
+//! Sizes in bytes, written as Kubernetes quantities such as `10Gi` or `1.5Gi`, but not as `100m` or `1e3`.
 
 use std::{fmt, str::FromStr};
 

@@ -69,7 +69,7 @@ fn without_other_scalars(schema: &Value) -> Value {
     schema
 }
 
-/// Lists each way in which `today` accepts or stores less than `released`.
+/// Lists each way in which the schema `today` accepts or stores less than the schema `released`.
 fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     let today = &without_other_scalars(today);
     let mut found = Vec::new();

@@ -1,5 +1,4 @@
-//! Checks that the committed CRDs match the generated ones, are small, and limit the size of every field
-//! (K23).
+//! Checks that the committed CRDs match the generated ones, are small, and limit every field's size (K23).
 
 use serde_json::Value;
 
@@ -16,7 +15,7 @@ fn the_checked_in_files_are_the_generated_ones() {
     }
 }
 
-/// The chart's admission policy uses its list to refuse these parameters as soon as a manifest is applied.
+/// The chart's admission policy needs its own copy of the list, to refuse these parameters at admission.
 #[test]
 fn the_charts_list_of_owned_parameters_is_the_one_in_the_code() {
     use api::parameters::{OWNED, OWNED_PREFIXES};

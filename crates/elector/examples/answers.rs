@@ -94,7 +94,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Sends each request when it is due. All threads draw the numbers of their requests from `next`.
+/// Sends each request when it is due. `next` is the number of the next request, shared by all threads.
 fn send_requests(
     options: &LatencyOptions,
     address: SocketAddr,

@@ -141,11 +141,10 @@ fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader
             while let Ok(seen) = status(address, &format!("/wait?epoch={known}&timeout=20")) {
                 known = seen["epoch"].as_u64().unwrap_or(known);
                 if known > epoch && seen["isLeader"] == true {
-                    // The receiver is gone if the other thread was faster.
+                    // The receiver is gone if the measurement has already ended.
                     let _ = sender.send(Instant::now());
                 }
-                // Keep polling while the name is empty: the winner reports no leader until its write is
-                // confirmed.
+                // Poll until a leader is named: the winner names none until its write is confirmed.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }

@@ -29,8 +29,7 @@ pub enum StepDownError {
     Left,
 }
 
-/// A running candidate. Prefer [`Elector::leave`] to dropping it: only `leave` waits until the Lease is
-/// released.
+/// A running candidate. Prefer [`Elector::leave`] to dropping it: only `leave` waits for the Lease's release.
 #[derive(Debug)]
 pub struct Elector {
     handle: ElectorHandle,
@@ -108,8 +107,8 @@ impl Elector {
         self.handle.lead().await
     }
 
-    /// Ends this candidate's term in favor of the named candidate, or else of the best one. Waits until every
-    /// [`Lead`] of the term is dropped and the request to release the Lease has ended.
+    /// Ends this candidate's term in favor of `to`, by default the candidate with the highest priority. Waits
+    /// until every [`Lead`] of the term is dropped and the request to release the Lease has ended.
     ///
     /// # Errors
     /// If this candidate does not lead, or there is no candidate of that name.

@@ -9,8 +9,8 @@ use kubernetes::{
 };
 use tokio::sync::watch;
 
-/// Counts as one unit of the term's work until it is dropped. While any work remains, the Lease is not
-/// released before the deadline.
+/// Counts as one running task of the term until it is dropped. The Lease is released only when no task is
+/// left or the deadline has passed.
 #[derive(Debug)]
 struct ActiveWork(Arc<watch::Sender<usize>>);
 
@@ -27,8 +27,7 @@ impl Drop for ActiveWork {
     }
 }
 
-/// A term that this process has won. Drop it as soon as its work has ended, because the Lease is released
-/// only then.
+/// A term that this process has won. Drop it as soon as the work ends, because it delays the Lease's release.
 #[derive(Debug)]
 pub struct Lead {
     view: watch::Receiver<ElectionView>,
@@ -78,8 +77,7 @@ impl Lead {
         self.until().is_some()
     }
 
-    /// Waits until this process may no longer act: its term is ending, another process leads, or its deadline
-    /// has passed.
+    /// Waits until the term is ending, another process leads, or the deadline has passed.
     pub async fn lost(&mut self) {
         while let Some(until) = self.until() {
             tokio::select! {

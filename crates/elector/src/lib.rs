@@ -2,8 +2,8 @@
 //!
 //! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
 //! shows whether this process still leads and until when. The Lease is released only after all guards of the
-//! term are dropped, and no process counts as the leader after its deadline. `tests/sidecar/defects.rs`
-//! checks this against the known defects of the older sidecar that this one replaces.
+//! term are dropped, and no process counts as the leader after its deadline. The sidecar replaces the older
+//! `leader-elector` sidecar, whose known defects each have a test in `tests/sidecar/defects.rs`.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -21,11 +21,10 @@ pub struct Settings {
     /// How long a leader may be silent before another candidate takes over, from 1 s to 1 h. Candidates of
     /// one election may have different values.
     pub ttl: Duration,
-    /// The candidate with the highest priority acquires a free Lease first. A candidate with priority 0 never
-    /// leads.
+    /// The candidate with the highest priority acquires a free Lease first. One with priority 0 never leads.
     pub priority: u32,
-    /// Acquires a Lease that was never held at once, instead of waiting for one TTL. Set this only if you
-    /// create the Lease once beforehand, and if two processes acting at the same time do no harm.
+    /// Skips the wait of one TTL before acquiring a Lease that was never held. Set this only if you create
+    /// the Lease once beforehand, and if two processes acting at the same time do no harm.
     pub fresh_is_free: bool,
 }
 

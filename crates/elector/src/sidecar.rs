@@ -1,5 +1,4 @@
-//! The sidecar: leader election for applications that ask over HTTP who leads, or that should only run on the
-//! leader.
+//! The sidecar: leader election for applications that ask over HTTP who leads, or run only on the leader.
 //!
 //! [`options`] defines the command line and [`http`] the HTTP interface. [`pod_label`], [`service_pointer`],
 //! [`hooks`] and [`guarded_command`] act on behalf of the application while the pod leads. Each of them holds
@@ -46,8 +45,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs one of the internal modes if the first argument names it. Returns `None` if this process is the
-/// sidecar.
+/// Runs the internal mode that the first argument names. Returns `None` if it names none.
 fn run_other_mode() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     let mode = arguments.next()?;

@@ -1,13 +1,12 @@
 //! Typed server-side apply, for fields that have a single writer.
 //!
-//! Apply only objects that were *built* locally, never one that was read from the API server: the writer
-//! would then also own its defaults, status and managedFields. A builder leaves the fields that it does not
-//! want to own at `None`.
+//! Apply only objects that were *built* locally. Applying one that was read from the API server would make
+//! the writer own its defaults, status and managedFields too. A field that is left at `None` is not owned.
 
 use crate::call::{CallError, Calls, Object, namespace_and_name};
 use kube::api::{Patch, PatchParams, PostParams};
 
-/// The field manager under which a writer owns fields. Each writer has one, which it uses for all kinds.
+/// The name under which a writer owns fields. A writer uses the same name for all kinds of objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FieldManager(&'static str);
 
@@ -18,8 +17,7 @@ impl FieldManager {
     pub const OPERATOR_STATUS: Self = Self("matriarch.dev/operator-status");
     /// The leader's agent, for its fields of a status (K19).
     pub const AGENT_STATUS: Self = Self("matriarch.dev/agent-status");
-    /// The operator, for the state of restore drills, which it writes separately from its other status
-    /// fields.
+    /// The operator, for the state of restore drills, which it writes apart from its other status fields.
     pub const DRILL_STATUS: Self = Self("matriarch.dev/drill-status");
     /// Agents, for the point at which the restore of a new cluster ended (`status.restored`).
     pub const RESTORE_STATUS: Self = Self("matriarch.dev/restore-status");
@@ -43,15 +41,13 @@ impl Calls {
         self.apply_with("apply", &PatchParams::apply(manager.0).force(), object).await
     }
 
-    /// Runs admission and validation as [`Calls::apply`] does, but writes nothing. Unknown fields are an
-    /// error (K22).
+    /// Like [`Calls::apply`], but only runs admission and validation. Unknown fields are an error (K22).
     pub async fn apply_dry_run<K: Object>(&self, manager: FieldManager, object: &K) -> Result<K, CallError> {
         let params = PatchParams::apply(manager.0).force().dry_run().validation_strict();
         self.apply_with("dry-run apply", &params, object).await
     }
 
-    /// Asks whether the API server would create `object`, admission and validation included, and writes
-    /// nothing.
+    /// Runs admission and validation for creating `object`, and writes nothing.
     pub async fn create_dry_run<K: Object>(&self, manager: FieldManager, object: &K) -> Result<K, CallError> {
         const CALL: &str = "dry-run create";
         let (namespace, _) = namespace_and_name(CALL, object)?;

@@ -19,11 +19,10 @@ pub enum ErrorClass {
     NotFound,
     /// The API server refuses the request as invalid (400, 422) and has written nothing.
     Invalid,
-    /// 401 or 403. This proves nothing about the object, because a deleted pod's token becomes invalid at
-    /// once (K11).
+    /// 401 or 403. This says nothing about the object: the caller's token may have become invalid, which
+    /// happens as soon as its pod is deleted (K11).
     Denied,
-    /// No answer, or an answer that proves nothing: a timeout, a broken connection, 410, 429, 5xx or an
-    /// unreadable body.
+    /// The outcome is unknown: a timeout, a broken connection, 410, 429, 5xx or an unreadable body.
     Unknown,
 }
 
@@ -89,7 +88,7 @@ impl CallError {
         status.details.as_ref().is_some_and(|details| details.causes.iter().any(|cause| cause.field == field))
     }
 
-    /// Prefers the API server's own message, because that names the field and the reason.
+    /// The error as text. Uses the API server's own message if there is one, which names field and reason.
     pub fn message(&self) -> String {
         match self {
             Self::Api { source, .. } => match source.as_ref() {
@@ -114,7 +113,7 @@ pub async fn bounded<T>(
     }
 }
 
-/// A namespaced kind whose type is known at compile time, as is every kind that this project writes.
+/// A namespaced kind whose type is known at compile time. This project writes only such kinds.
 pub trait Object:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + Clone
@@ -157,8 +156,8 @@ impl Calls {
         Self::with_adaptive_timeout(client, bound, bound)
     }
 
-    /// The timeout adapts to the API server's response time, between `min` and `max`. The client's own read
-    /// timeout must be at least `max`.
+    /// Creates a client whose timeout adapts to the API server's response time, between `min` and `max`. The
+    /// read timeout of `client` must be at least `max`.
     pub fn with_adaptive_timeout(client: Client, min: Duration, max: Duration) -> Self {
         Self { client, timeout: AdaptiveTimeout::between(min, max) }
     }

@@ -1,12 +1,10 @@
 //! Builds clients that have timeouts and never retry automatically.
 //!
-//! By default, kube retries every request up to fifteen times after 429, 503 and 504, whatever its method,
-//! and waits for an answer without limit. The renewal of a Lease could then end after its deadline. A write
-//! that took effect despite a 504 would be repeated and conflict with itself. So `default_retry` is off in
-//! every client.
+//! By default, kube retries every request up to fifteen times after 429, 503 and 504, and waits for an answer
+//! without limit. The renewal of a Lease could then end after its deadline, and a write that took effect
+//! despite a 504 would be repeated and conflict with itself. So every client has `default_retry` off.
 //!
-//! There are two clients, because a client has only one read timeout, and a timeout that suits single
-//! requests would end every watch.
+//! Watches get their own client, because the read timeout for single requests would end every idle watch.
 
 use kube::{
     Client, Config,
@@ -70,7 +68,7 @@ impl std::fmt::Debug for Clients {
 impl Clients {
     /// Builds both clients. `read_timeout` applies to `calls`.
     ///
-    /// Each call reads the credentials again, so this also serves to renew them after a 401 (K11).
+    /// This reads the credentials from disk, so calling it again renews them after a 401 (K11).
     pub async fn build(origin: Origin, read_timeout: Duration) -> Result<Self, ClientError> {
         let base = match origin {
             Origin::InCluster => Config::incluster().map_err(ClientError::InCluster)?,
@@ -79,8 +77,7 @@ impl Clients {
         Self::from_config(base, read_timeout)
     }
 
-    /// Builds both clients from a kubeconfig, with `context` or else its current context. Each call reads the
-    /// credentials again.
+    /// Reads a kubeconfig and builds both clients from `context`, by default from the current context.
     pub async fn from_kubeconfig(
         file: &Path,
         context: Option<&str>,
@@ -104,7 +101,7 @@ impl Clients {
         Ok(Self { calls, watches, namespace })
     }
 
-    /// Adds an observer that counts each request, and renews the credentials after a 401 (K11).
+    /// Makes the clients report each request to `observer`, and renew their credentials after a 401 (K11).
     #[must_use]
     pub fn with_observer(
         self,

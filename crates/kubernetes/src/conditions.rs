@@ -1,5 +1,5 @@
-//! Conditions whose `lastTransitionTime` changes only with their status. Otherwise each write would cause a
-//! watch event, which would cause another write.
+//! Builds conditions whose `lastTransitionTime` changes only when their status does. Otherwise each write
+//! would cause a watch event, which would cause another write.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};

@@ -1,10 +1,10 @@
 //! Writes the EndpointSlices of `pgwrite` and `pgread`. These Services have no selector, so the slices alone
 //! decide where connections go (K1–K4).
 //!
-//! Only the leader adds endpoints. It compares the epoch in the slice with its own and replaces exactly the
-//! version that it compared, so it never overwrites a slice of a later leader (S5,
-//! `tests::an_older_leader_never_writes`). The operator creates missing slices without endpoints, and removes
-//! the endpoints of pods that no longer exist.
+//! Only the leader adds endpoints. A slice stores the epoch of its writer, and a leader replaces it by
+//! compare-and-swap only if that epoch is not higher than its own. So it never overwrites a slice of a later
+//! leader (S5, `tests::an_older_leader_never_writes`). The operator creates missing slices without endpoints,
+//! and removes the endpoints of pods that no longer exist.
 
 use crate::{
     apply::FieldManager,
@@ -26,8 +26,7 @@ pub const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 pub const MANAGED_BY: &str = "matriarch.dev";
 /// The epoch of the leader that wrote a slice.
 pub const EPOCH_ANNOTATION: &str = "matriarch.dev/epoch";
-/// The boot of the leader that wrote a slice: a random number that changes with every start of its
-/// supervisor.
+/// The boot of the leader that wrote a slice: a random number that changes whenever its supervisor starts.
 pub const BOOT_ANNOTATION: &str = "matriarch.dev/boot";
 
 /// A write fails after this many conflicts with other writers in a row.
@@ -168,8 +167,7 @@ impl Slices {
         Ok(read.map(SliceState::of))
     }
 
-    /// Creates a slice without endpoints if none exists, and returns whether it did. Only the operator can do
-    /// this, because the agents' Role is limited to named, existing objects.
+    /// Creates a slice without endpoints if none exists, and returns whether it did. The operator calls this.
     pub async fn create_missing(&self, route: &SliceRoute, family: IpFamily) -> Result<bool, CallError> {
         if self.read(route, family).await?.is_some() {
             return Ok(false);
@@ -196,8 +194,7 @@ impl Slices {
         self.write(route, family, wanted, epoch, true, None).await
     }
 
-    /// Like [`Slices::publish`], but saves the first read by trying to replace `seen`, which was read
-    /// earlier.
+    /// Like [`Slices::publish`], but saves a request by starting from `seen`, an earlier read of the slice.
     pub async fn publish_over(
         &self,
         seen: SliceState,
@@ -224,9 +221,8 @@ impl Slices {
         self.write(route, family, wanted, epoch, false, None).await
     }
 
-    /// Removes all endpoints but keeps the epoch. Returns false and writes nothing if the slice has changed
-    /// since `seen` was read. The operator calls this when the pod no longer exists or has another address
-    /// (K3).
+    /// Removes all endpoints but keeps the epoch. The operator calls this when the pod is gone or has another
+    /// address (K3). Returns false and writes nothing if the slice has changed since `seen` was read.
     pub async fn empty(
         &self,
         route: &SliceRoute,
@@ -255,8 +251,8 @@ impl Slices {
         create: bool,
         mut seen: Option<SliceState>,
     ) -> Result<Published, CallError> {
-        // An earlier read is safe as the base of a write, because the write fails if that version is
-        // outdated. The results `Unchanged` and `Superseded` involve no write, so they need a fresh read.
+        // Use `seen` only if it leads to a write, which fails if `seen` is outdated. No write would confirm
+        // the results `Unchanged` and `Superseded`, so they need a fresh read.
         seen = seen.filter(|current| {
             current.epoch.is_none_or(|at| at <= epoch) && !contains(&current.slice, &wanted)
         });
@@ -300,7 +296,7 @@ impl Slices {
         self.calls.send(CALL, api.create(&self.manager.post_params(), slice)).await.map(drop)
     }
 
-    /// Replaces exactly the version that was compared. Keeps labels and annotations of other writers.
+    /// Replaces the slice only if it still has the version `current`. Keeps others' labels and annotations.
     async fn replace(&self, current: &SliceState, wanted: EndpointSlice) -> Result<(), CallError> {
         const CALL: &str = "replace slice";
         let (namespace, name) = crate::call::namespace_and_name(CALL, &wanted)?;

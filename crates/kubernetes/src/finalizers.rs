@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Calls {
-    /// Adds or removes a finalizer. The resourceVersion is a precondition, so that finalizers that other
-    /// controllers add concurrently are not lost. Succeeds if the object no longer exists.
+    /// Adds or removes a finalizer. The resourceVersion is a precondition, so that a finalizer that another
+    /// controller has just added is not lost. Succeeds if the object no longer exists.
     pub async fn set_finalizer<K: Object>(
         &self,
         object: &ObjectMeta,

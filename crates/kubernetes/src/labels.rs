@@ -1,5 +1,4 @@
-//! Sets labels of pods, mainly `role`. The labels are informational and never decide where a Service routes
-//! (K18).
+//! Sets labels of pods, mainly `role`. They are informational and never decide where a Service routes (K18).
 
 use crate::{
     apply::FieldManager,

@@ -30,10 +30,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use lease::ELECTION_ANNOTATION;
 
-/// The shortest wait in the main loop. It only keeps the loop from spinning and is not a rule of the
-/// protocol.
+/// The shortest wait in the main loop. It only keeps the loop from spinning; the protocol does not need it.
 const MIN_WAIT: Duration = Duration::from_millis(5);
-/// The watch is restarted once per TTL, within these limits. A dead connection is not noticed sooner.
+/// The watch is restarted once per TTL, within these limits. A dead connection may go unnoticed that long.
 const MIN_WATCH_PERIOD: Duration = Duration::from_secs(2);
 const MAX_WATCH_PERIOD: Duration = crate::watch::PERIOD;
 
@@ -43,7 +42,7 @@ pub enum Leadership {
     /// The process must not act.
     #[default]
     Standby,
-    /// The process may act until the deadline, unless this value changes earlier.
+    /// The process may act until the deadline, unless its `Leadership` changes earlier.
     Leading {
         /// The deadline by `CLOCK_BOOTTIME`. Each renewal extends it.
         until: Instant,
@@ -78,7 +77,7 @@ pub struct ElectionView {
     pub holder: Option<(String, String)>,
     /// The last known epoch.
     pub epoch: Option<u64>,
-    /// When the term of that holder ends, unless it renews the Lease.
+    /// When the term of `holder` ends, unless it renews the Lease.
     pub expires: Option<Instant>,
     /// When this view was last known to be current; `None` before the API server's first answer.
     pub confirmed: Option<Instant>,
@@ -116,7 +115,7 @@ impl ElectionView {
 /// A command to a running election.
 #[derive(Debug)]
 pub enum ElectionCommand {
-    /// Ends this process's term in favor of the named candidate, or else of the best one.
+    /// Ends this process's term in favor of the candidate `to`, by default the one with the highest priority.
     StepDown {
         /// The name or the identity of the next leader.
         to: Option<String>,
@@ -176,8 +175,8 @@ impl Election {
         }
     }
 
-    /// Runs until `stop` is ready and publishes every change. Then waits until the work has ended or its
-    /// deadline has passed, and releases the Lease.
+    /// Runs the election until `stop` completes, and publishes every change. Then waits until the owner's
+    /// work has ended or the deadline has passed, and releases the Lease.
     pub async fn run(mut self, mut channels: ElectionChannels, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         let mut watch_state = self.watch.subscribe();
@@ -220,7 +219,7 @@ impl Election {
         }
     }
 
-    /// Wakes earlier if the term ends before `until`, so that its end is published in time.
+    /// Sleeps until `until`, or until the term ends if that is earlier, so that the end is published in time.
     async fn sleep_until(&self, until: Instant) {
         let now = boottime();
         let wake =
@@ -346,8 +345,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // If the state machine decided on another version than the known Lease, `Lost` makes it read
-                // the Lease again.
+                // `self.lease` may have another version than `on`. Then answer `Lost` without a request,
+                // which makes the state machine read the Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));
@@ -401,7 +400,7 @@ impl Election {
         Ok(self.accept_written(written))
     }
 
-    /// Replaces exactly the version on which the decision was made.
+    /// Fails if the stored Lease has another resourceVersion than `lease`.
     async fn replace(&mut self, lease: &Lease) -> Result<ElectionAnswer, CallError> {
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::ELECTION.post_params();

@@ -3,8 +3,7 @@
 //! Every call has a timeout, and the client never retries on its own. An answer that proves nothing about the
 //! object (401, 403, 429, 5xx or a timeout) counts as *unknown*. Fields with a single writer use typed
 //! server-side apply. Where several writers compete, they use compare-and-swap on `resourceVersion`
-//! ([`record`], [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL, and no
-//! other crate builds patches.
+//! ([`record`], [`endpoint_slices`], [`leader_election`]). This crate knows nothing of PostgreSQL.
 
 mod adaptive_timeout;
 pub mod apply;

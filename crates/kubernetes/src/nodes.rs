@@ -9,8 +9,7 @@ use serde::de::DeserializeOwned;
 
 use crate::call::Calls;
 
-/// The taint with which an administrator or a cloud controller confirms that a node is shut down and its pods
-/// have ended.
+/// The taint with which an administrator or a cloud controller confirms that a node and its pods are down.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -87,8 +86,8 @@ impl Calls {
         }
     }
 
-    /// Finds the node with this host label, whose value need not be the node's name. It is `Missing` only if
-    /// no node has the label and no node has that name.
+    /// Finds the node by its host label, whose value may differ from the node's name. Returns `Missing` only
+    /// if no node has that value as its label or as its name.
     pub async fn get_node_by_host(&self, host: &VolumeHost) -> NodeLookup {
         let VolumeHost { label, name: host } = host;
         let params = ListParams {
@@ -110,8 +109,7 @@ impl Calls {
         }
     }
 
-    /// The only host on which a volume can be used; `None` if the volume is not tied to one host or cannot be
-    /// read.
+    /// The only host on which a volume can be used; `None` if it is not tied to one host or cannot be read.
     pub async fn get_volume_host(&self, name: &str) -> Option<VolumeHost> {
         pinned_host(&self.get_cluster_wide("get volume", name).await??)
     }
@@ -165,7 +163,7 @@ mod tests {
         VolumeHost { label: label.to_owned(), name: name.to_owned() }
     }
 
-    /// Looks up the host `h`, with these answers to the list and to the read by name.
+    /// Looks up the host `h`. The mock answers the list of nodes with `list`, and a GET with `by_name`.
     async fn lookup_by_host(list: MockResponse, by_name: MockResponse) -> NodeLookup {
         let (calls, log) = mock_calls(move |request| match request.path.as_str() {
             "/api/v1/nodes" => list.clone(),

@@ -1,9 +1,8 @@
-//! Reads and writes the record (leader, epoch and electorates), an annotation on the cluster's Lease (§2,
-//! K20).
+//! Reads and writes the record (leader, epoch, electorates), an annotation on the cluster's Lease (§2, K20).
 //!
-//! The record changes only by compare-and-swap. Each write takes the [`RecordSnapshot`] on which the decision to
-//! write was based, and fails if the Lease has changed since. After a request without an answer, the caller
-//! must read the record to learn the outcome. Only the operator creates a record.
+//! The record changes only by compare-and-swap. Each write takes the [`RecordSnapshot`] that its decision was
+//! based on, and fails if the Lease has changed since. After a request without an answer, the caller must
+//! read the record to learn the outcome. Only the operator creates a record.
 
 use crate::{
     apply::FieldManager,
@@ -68,7 +67,7 @@ pub struct Placeholder {
 pub enum RecordRead {
     /// The record at the time of the read.
     Known(RecordSnapshot),
-    /// There is no Lease. A leader may still be running, so this means that the leader is unknown.
+    /// There is no Lease. This does not prove that there is no leader, because one may still be running.
     Missing,
     /// As [`RecordRead::Missing`], but the operator has created a placeholder in order to restore the record.
     Awaited(Placeholder),
@@ -247,8 +246,7 @@ impl RecordStore {
         }
     }
 
-    /// Interprets the answer to a request that creates or restores the record. After a conflict, reads the
-    /// Lease.
+    /// Interprets the answer to creating or restoring the record. After a conflict, reads the Lease.
     async fn resolve_creation(&self, outcome: Result<Lease, CallError>) -> Result<Created, CallError> {
         match outcome {
             Ok(lease) => match RecordRead::of(lease) {
@@ -270,24 +268,22 @@ impl RecordStore {
         }
     }
 
-    /// Writes `record` if the Lease still has the version `on`. Adds the UID of the Lease to the record
-    /// (K20).
+    /// Writes `record` if the Lease still has the version `on`. Adds the Lease's UID to the record (K20).
     pub async fn swap(&self, on: &RecordSnapshot, record: &Record) -> Swapped {
         let mut wanted = record.clone();
         wanted.lease_uid = Some(on.lease_uid.clone());
         self.replace(on, &wanted).await
     }
 
-    /// Writes the same record with a newer `renewTime`. In asynchronous mode this renews the right to lead.
-    /// In quorum mode it is only a sign of life, every 10 s. Like every write, it makes other swaps on `on`
-    /// fail.
+    /// Writes the same record with a newer `renewTime`, so other swaps based on `on` fail afterwards. In mode
+    /// `async` this renews the right to lead. In quorum mode it is only a sign of life, every 10 s.
     pub async fn renew(&self, on: &RecordSnapshot) -> Swapped {
         self.swap(on, &on.record).await
     }
 
-    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. If the result is
-    /// `Lost` with the version that the swap was based on, the request may still arrive, until another swap
-    /// wins.
+    /// Reads the record to find out whether an earlier swap to `wanted` has taken effect. `Lost` is not final
+    /// if the Lease still has the version that the swap was based on: the request may arrive later, and
+    /// succeeds unless another write comes first.
     pub async fn resolve_swap(&self, wanted: &Record) -> Swapped {
         match self.read().await {
             RecordRead::Known(now) if has_same_content(&now.record, wanted) => Swapped::Won(now),
@@ -313,8 +309,8 @@ impl RecordStore {
                 other => Swapped::Lost(other),
             },
             Err(error) => match error.class() {
-                // The conflict may come from an earlier request of this agent that took effect. The read also
-                // shows whether the Lease is missing.
+                // An earlier, successful request of this agent may have caused the conflict, so read the
+                // record. That read also shows whether the Lease is missing.
                 ErrorClass::Conflict | ErrorClass::NotFound | ErrorClass::AlreadyExists => {
                     self.resolve_swap(wanted).await
                 }
@@ -327,7 +323,7 @@ impl RecordStore {
     }
 }
 
-/// Whether both are equal except for the UID of the Lease, which the writer of `wanted` may not have known.
+/// Whether the records are equal except for the Lease's UID, which the writer of `wanted` may not have known.
 fn has_same_content(current: &Record, wanted: &Record) -> bool {
     let uid = current.lease_uid.clone();
     *current == Record { lease_uid: uid, ..wanted.clone() }
@@ -341,8 +337,8 @@ fn holder_identity(record: &Record) -> Option<&str> {
     record.leader.as_ref().map(|leader| leader.name.0.as_str())
 }
 
-/// Builds a new Lease that holds this record, mirrored in its spec (K20). It leaves out the UID of the Lease,
-/// which is unknown until the Lease exists.
+/// Builds a new Lease that holds this record and mirrors it in the spec (K20). The stored record has no
+/// `lease_uid`, which is unknown until the Lease exists.
 pub fn build_lease(metadata: ObjectMeta, record: &Record) -> Result<Lease, CallError> {
     lease_with_record("create record", metadata, &Record { lease_uid: None, ..record.clone() }, None)
 }

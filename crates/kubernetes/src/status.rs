@@ -10,9 +10,8 @@ use serde_json::json;
 
 impl Calls {
     /// Applies `status` to the status subresource of `object`. `status` must have all fields that this
-    /// manager owns, because server-side apply removes those that are left out. If `object` has a UID, it is
-    /// a precondition: for another object of that name, the call fails with an error that names the field
-    /// `metadata.uid` ([`CallError::names_field`]).
+    /// manager owns, because server-side apply removes those that are left out. If the stored object has
+    /// another UID than `object`, the call fails, and [`CallError::names_field`] is true for `metadata.uid`.
     pub async fn apply_status<K: Object>(
         &self,
         manager: FieldManager,
@@ -36,8 +35,7 @@ impl Calls {
         self.send(CALL, api.patch_status(&name, &params, &Patch::Apply(&body))).await
     }
 
-    /// Removes a field of the status, whichever manager owns it. Fails if `object` has changed since it was
-    /// read.
+    /// Removes a status field, whichever manager owns it. Fails if `object` has changed since it was read.
     pub async fn remove_status_field<K: Object>(
         &self,
         manager: FieldManager,

@@ -5,8 +5,7 @@
 //! tell the two apart, the client asks the API server to end each watch after `period`, and records the time
 //! of the last contact.
 //!
-//! An object is `Missing` only after a complete list or a deletion event, never after an error or the end of
-//! a watch.
+//! Only a complete list or a deletion event makes an object `Missing`, never an error or the end of a watch.
 
 use crate::{
     call::{Object, bounded},
@@ -21,10 +20,10 @@ use kube::{
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle};
 
-/// The default time after which the API server ends a watch, and after which state counts as stale.
+/// The default time after which the API server ends a watch.
 pub const PERIOD: Duration = Duration::from_secs(15);
 
-/// A connection counts as dead if it is silent for this much longer than the watch should last.
+/// A connection counts as dead if it is silent for the watch's period plus this time.
 const GRACE: Duration = Duration::from_secs(3);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
@@ -104,8 +103,7 @@ impl<K: Object> Watch<K> {
         self.seen.borrow().clone()
     }
 
-    /// Returns a receiver that is notified when an object or the error changes, but not when only
-    /// `last_contact` does.
+    /// Returns a receiver that is notified of changed objects and errors, but not of a new `last_contact`.
     pub fn subscribe(&self) -> watch::Receiver<WatchState<K>> {
         self.seen.clone()
     }

@@ -1,5 +1,4 @@
-//! This version reads the Leases and slices of released versions, and writes Leases that those versions can
-//! read.
+//! This version reads the Leases and slices of released versions, and writes Leases that they can read.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -17,8 +17,7 @@ use crate::{Size, names, size::cel_at_least};
         .message("backup.restoreDrill: needs a repository that this cluster makes backups in, without readOnly")
 )]
 pub struct Backup {
-    /// Where the WAL archive and the backups are stored. Each repository gets the whole archive and its own
-    /// backups.
+    /// Where WAL and backups are stored. Each repository gets the whole WAL archive and its own backups.
     #[schemars(length(min = 1, max = 4))]
     pub repositories: Vec<Repository>,
 
@@ -37,8 +36,8 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<BackupSource>,
 
-    /// A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when
-    /// left out.
+    /// If the database has at least this size, new members are cloned from a recent backup instead of from
+    /// the leader. Defaults to 10Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_at_least("0")).message("backup.cloneFromSize: write a size such as 10Gi"))]
     pub clone_from_size: Option<Size>,
@@ -54,7 +53,7 @@ pub enum BackupSource {
     Standby,
 }
 
-/// A recurring backup. After missed runs, one backup is made as soon as the cluster has a leader again.
+/// A recurring backup. If runs were missed, one backup is made as soon as the cluster has a leader again.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Schedule {
@@ -62,8 +61,7 @@ pub struct Schedule {
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or
-    /// `@daily`.
+    /// A cron expression with five fields in UTC, such as `0 1 * * 0` (Sundays at 01:00), or `@daily`.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
@@ -77,8 +75,7 @@ pub struct Schedule {
     pub repository: Option<String>,
 }
 
-/// How much a backup copies. Each type needs less space than the one before it, but depends on more earlier
-/// backups.
+/// How much a backup copies. The less it copies, the more it depends on earlier backups.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
 )]
@@ -131,8 +128,7 @@ impl Backup {
     /// The schedules of a cluster with this UID: those of the user, or the default ones.
     pub fn schedules(&self, cluster_uid: &str) -> Vec<Schedule> {
         self.schedules.clone().unwrap_or_else(|| {
-            // Derive the time from the UID, so that clusters that share a store or nodes do not all start at
-            // once.
+            // Derive the time from the UID, to spread the load of clusters that share a store or nodes.
             let minutes =
                 cluster_uid.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
             let minutes = minutes % 240;
@@ -149,8 +145,7 @@ impl Backup {
     }
 }
 
-/// A location for the WAL archive and backups. Several clusters can share it, because each uses its own
-/// directory.
+/// A location for the WAL archive and backups. Clusters can share it, because each has its own directory.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -198,7 +193,7 @@ pub struct Repository {
     pub retention: Option<Retention>,
 }
 
-/// A backup is kept as long as either rule applies to it. The last usable full backup is always kept, and so
+/// A backup is kept as long as `full` or `days` covers it. The last usable full backup is always kept, and so
 /// is every backup that a kept one depends on.
 #[derive(KubeSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -227,8 +222,8 @@ impl Repository {
             .or(self.volume.as_ref().map(Store::Volume))
     }
 
-    /// Converts a repository of the cluster `owner` into the read-only form with which another cluster in the
-    /// same namespace restores from it.
+    /// Returns a read-only copy of this repository, which belongs to the cluster `owner`. Another cluster in
+    /// the same namespace uses the copy to restore from the backups of `owner`.
     #[must_use]
     pub fn for_reader(&self, owner: &str) -> Self {
         let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };

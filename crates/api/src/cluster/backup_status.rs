@@ -10,8 +10,7 @@ use crate::backups::{FailedBackup, RunningBackup, StoredBackup};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid`
-    /// to this.
+    /// This cluster's directory in its repositories. A restore names it in `bootstrap.restore.clusterUid`.
     #[schemars(length(max = 63))]
     pub cluster_uid: String,
     /// The repositories that the cluster writes to.
@@ -47,8 +46,7 @@ pub struct RepositoryStatus {
     /// The earliest time that can be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_from: Option<Time>,
-    /// The latest time that can be restored, updated every five minutes. It does not advance while no client
-    /// writes.
+    /// The latest time that can be restored. It advances every five minutes, but only if clients write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Time>,
     /// The last archived segment of the write-ahead log, updated with `restorableUntil`.
@@ -62,7 +60,7 @@ pub struct RepositoryStatus {
     /// The backup that is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<RunningBackup>,
-    /// Backups that PostgresBackups requested and that failed.
+    /// Failed backups that were requested by a PostgresBackup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub failed: Vec<FailedBackup>,
@@ -71,7 +69,7 @@ pub struct RepositoryStatus {
 impl RepositoryStatus {
     /// The maximum number of backups that are reported.
     pub const MOST: usize = 200;
-    /// The maximum number of failed requests in the schema.
+    /// The maximum length of `failed` that the schema allows.
     pub const MOST_FAILED: usize = 32;
 }
 

@@ -66,9 +66,8 @@ pub struct StoreAccess {
     #[schemars(length(min = 1, max = 512), regex(pattern = r"^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$"))]
     pub prefix: Option<String>,
 
-    /// Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-    /// `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
-    /// GCS.
+    /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
+    /// `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
     #[schemars(length(min = 1, max = 253))]
     pub credentials_secret: String,
 
@@ -87,8 +86,7 @@ pub struct S3 {
     #[schemars(length(min = 1, max = 255), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
     pub bucket: String,
 
-    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection
-    /// is encrypted.
+    /// Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
         .message("backup.repositories.s3.endpoint: write the host without https://, such as s3.eu-central-1.amazonaws.com"))]

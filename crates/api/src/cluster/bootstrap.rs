@@ -14,8 +14,8 @@ pub struct Bootstrap {
     #[serde(default)]
     pub init: Init,
 
-    /// Restores the data of another cluster from its backups. Takes precedence over `init`, which then only
-    /// names the role and the database of the Secret `<cluster>-app`.
+    /// Restores the data of another cluster from its backups. If set, `init` only names the role and the
+    /// database for the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 }
@@ -84,8 +84,7 @@ pub struct Init {
     pub wal_segment_size: Size,
 
     /// SQL files that run once, in this order, as superuser in the application's database, before clients can
-    /// connect. If a statement fails, the cluster is not created; correct the file, and the bootstrap starts
-    /// again.
+    /// connect. If a statement fails, the cluster is not created until the file is corrected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub sql: Vec<SqlFile>,

@@ -15,8 +15,8 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that
-    /// was known to be written, plus any writes that an isolated primary acknowledged after that.
+    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose the last `maxLag` of WAL up to
+    /// the primary's last known position, plus any later writes that an isolated primary acknowledged.
     #[serde(default)]
     pub mode: DurabilityMode,
 
@@ -70,8 +70,7 @@ pub enum DurabilityMode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {
-    /// The primary continues with the remaining standbys. A missing standby cannot be elected until it is
-    /// back.
+    /// The primary continues with the remaining standbys. A missing one cannot be elected until it is back.
     #[default]
     Continue,
     /// Writes wait until enough standbys are back.
@@ -107,10 +106,10 @@ pub struct Failover {
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]
     pub shrink_after: Duration,
 
-    /// How long a member's pod may be unschedulable before its volume is given up and the member is cloned on
-    /// another node. When left out, that never happens. A member whose Node is gone or tainted
-    /// `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up while
-    /// its data may be needed.
+    /// How long a member's pod may be unschedulable before the operator gives up its volume and clones the
+    /// member on another node. When left out, the operator waits forever. A member whose Node is gone or
+    /// tainted `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up
+    /// while its data may be needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new(cel_between("1m", "720h"))
         .message("failover.replaceAfter: write a duration from 1m to 720h, such as 30m; leave it out for never"))]

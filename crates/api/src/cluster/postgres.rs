@@ -19,8 +19,7 @@ const HBA: &str = r#"self.all(line, line.matches('^(host|hostssl|hostnossl|hostg
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Postgres {
-    /// Parameters of `postgresql.conf`. Those that replication and failover depend on are reserved for the
-    /// operator.
+    /// Parameters of `postgresql.conf`, except those that replication and failover depend on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = parameters::MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,
@@ -31,8 +30,8 @@ pub struct Postgres {
     pub shared_preload_libraries: Vec<String>,
 
     /// Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
-    /// password logins over TLS from anywhere. The first matching line applies. `local` lines are refused,
-    /// because the Unix socket is reserved for the agent, and so are references to other files (`@file`). An
+    /// password logins over TLS from anywhere. The first matching line applies. References to other files
+    /// (`@file`) are refused. So are `local` lines, because the Unix socket is reserved for the agent. An
     /// option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 512)))]
@@ -57,9 +56,9 @@ pub struct HbaSecret {
     pub name: String,
 }
 
-/// Where the superuser `postgres` may log in from: `local`, only a member's own pod, or `network`, anywhere.
-/// When left out, new clusters use `local`. Clusters that were created before this field existed keep
-/// `network` and report that in the condition `SuperuserOverNetwork`.
+/// Where the superuser `postgres` may log in from: `local` (only a member's own pod) or `network` (anywhere).
+/// When left out, new clusters use `local`. Clusters that are older than this field keep `network` and report
+/// that in the condition `SuperuserOverNetwork`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SuperuserLogin {

@@ -8,14 +8,13 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// A PostgresCluster in this namespace whose backups are restored. The repositories are taken from its
-    /// spec.
+    /// The PostgresCluster in this namespace whose backups are restored. Its spec provides the repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z][-a-z0-9]*$"))]
     pub cluster: Option<String>,
 
-    /// Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With
-    /// `cluster`, it is one of that cluster's repositories, by default the first.
+    /// Name of the repository. With `cluster`, it names one of that cluster's repositories, by default the
+    /// first. Without `cluster`, it must be listed in `spec.backup.repositories` with its `encryptionSecret`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub repository: Option<String>,

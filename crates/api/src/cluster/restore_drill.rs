@@ -6,13 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Duration;
 
-/// Restores the repository's newest state into a temporary cluster and checks it there. This cluster is not
-/// touched.
+/// Restores the newest data into a temporary cluster and checks it there, without touching this cluster.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreDrill {
-    /// Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or
-    /// `@weekly`.
+    /// A cron expression with five fields in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
 
@@ -82,6 +80,6 @@ pub struct LastDrill {
 }
 
 impl RestoreDrillStatus {
-    /// The maximum length of a message in the schema, in characters.
+    /// The maximum length of a message that the schema allows, in characters.
     pub const MESSAGE: usize = 1024;
 }

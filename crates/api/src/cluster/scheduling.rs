@@ -74,8 +74,8 @@ pub struct SecurityContext {
     pub fs_group: Option<i64>,
 }
 
-/// The UID of `postgres` on the Red Hat family. Debian has no user with it, so a host's process list does not
-/// attribute a member's processes to an unrelated user.
+/// The UID of `postgres` on Red Hat systems. Debian leaves it unused, so `ps` on a node does not show a
+/// member's processes under the name of an unrelated user.
 pub const DEFAULT_USER: i64 = 26;
 
 impl Default for SecurityContext {

@@ -24,8 +24,7 @@ pub struct Services {
     #[serde(default)]
     pub read: ReadService,
 
-    /// Whether both Services get an IPv4 and an IPv6 address, as in any Service. By default they get one
-    /// address.
+    /// The `ipFamilyPolicy` of both Services. By default each gets one address, not an IPv4 and an IPv6 one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip_family_policy: Option<IpFamilyPolicy>,
 }

@@ -1,8 +1,8 @@
 //! The status of a `PostgresCluster`.
 //!
-//! Two writers share the status. The leader's agent owns `master`, `epoch`, `timeline`, `members`,
-//! `databases`, `backup` and `lastFailover`, and the operator owns everything else. Neither applies a field
-//! of the other (K19).
+//! The leader's agent owns `master`, `epoch`, `timeline`, `members`, `databases`, `backup` and
+//! `lastFailover`. The member that restored the cluster owns `restored`, and the operator owns everything
+//! else. Each writer applies only its own fields (K19).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
@@ -52,8 +52,7 @@ pub struct PostgresClusterStatus {
     #[schemars(length(max = 512))]
     pub selector: Option<String>,
 
-    /// The members as the leader sees them, at its last change of role or of membership. Written by the
-    /// leading agent.
+    /// The members as of the last change of a role or of the membership. Written by the leading agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -160,7 +159,7 @@ pub struct MemberStatus {
     /// Name of the pod.
     #[schemars(length(max = 63))]
     pub name: String,
-    /// Pool of the member.
+    /// The pool of the member: the group of members that share its StatefulSet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub pool: Option<String>,
@@ -190,8 +189,8 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,
-    /// Digest of the certificates and trusted authorities that the member uses. While an authority is being
-    /// replaced, the operator waits until each member reports the digest of the published ones.
+    /// Digest of the certificates and trusted authorities that the member uses. During a rotation of the
+    /// authority, the operator waits until each member's digest matches the published certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub certificates: Option<String>,
@@ -199,12 +198,10 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
-    /// Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such
-    /// a member.
+    /// Whether a long replay, rewind or clone has advanced in the last minute. If so, a roll-out waits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovering: bool,
-    /// Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader
-    /// reports it.
+    /// Each Secret whose password does not work, with the cause and the remedy. Only the leader reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub passwords_differ: Option<String>,
@@ -302,8 +299,8 @@ pub struct LastFailover {
     /// Time from the first sign of a failure until the new primary accepted writes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<i64>,
-    /// Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and
-    /// after a forced promotion.
+    /// Bytes of acknowledged WAL that were lost. In mode `quorum` none are lost. In mode `async` and after a
+    /// forced promotion, this is the amount that is known to be lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<i64>,
 }

@@ -7,12 +7,11 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without
-    /// a restart.
+    /// Secret with `tls.crt`, `tls.key` and `ca.crt`. Renewals take effect within a minute, without restart.
     pub secret: SecretReference,
 
-    /// Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, as is usual with
-    /// public authorities.
+    /// Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, which is usual for
+    /// certificates from a public authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret: Option<SecretReference>,
 }
@@ -25,7 +24,7 @@ pub struct SecretReference {
     pub name: String,
 }
 
-/// Additional keys of the Secret `<cluster>-server` while it holds a certificate of the user.
+/// Additional keys of the Secret `<cluster>-server-tls` while it holds the certificate from `spec.tls`.
 pub mod keys {
     /// The root certificates with which standbys verify their leader.
     pub const ROOTS: &str = "roots.crt";

@@ -1,9 +1,9 @@
 //! The interface between the operator and the leader's agent for roles and databases: `databases.json` in the
 //! Secret `<cluster>-databases`, and the agent's report on each of them in the status of the PostgresCluster.
 //!
-//! The ConfigMap with the members' settings has a digest of the Secret's text, so that agents read the Secret
-//! only if it exists and has changed. Like [`crate::settings`], the file describes a desired state, so
-//! applying it again changes nothing. It contains SCRAM verifiers instead of passwords.
+//! The settings ConfigMap holds a digest of `databases.json`, so that agents read the Secret only if it
+//! exists and has changed. Like [`crate::settings`], the file describes a desired state, so applying it again
+//! changes nothing. It contains SCRAM verifiers instead of passwords.
 
 use std::fmt;
 
@@ -29,16 +29,16 @@ pub struct WantedObjects {
     pub databases: Vec<WantedDatabase>,
 }
 
-/// Identifies the custom resource behind a role or database, and the version of its request.
+/// Identifies the PostgresRole or PostgresDatabase behind an entry, and the version of its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mark {
     /// UID of the resource.
     pub uid: String,
-    /// Digest of the request, which [`Applied`] repeats.
+    /// Digest of the requested state. The agent copies it into its report, [`Applied`].
     pub digest: String,
-    /// Whether the resource is in the cluster's own namespace. It may then take over existing objects, and
-    /// request extensions that only a superuser can create.
+    /// Whether the resource may take over an existing role or database, and request extensions that only a
+    /// superuser can create. True only in the cluster's own namespace.
     #[serde(default)]
     pub adopt: bool,
     /// Whether to drop the object, because the resource is being deleted.
@@ -124,6 +124,6 @@ pub struct Applied {
 impl Applied {
     /// The maximum length of a reported error, in characters.
     pub const ERROR: usize = 500;
-    /// The maximum number of roles and databases of one cluster in the schema.
+    /// The maximum number of roles and databases per cluster that the schema allows.
     pub const MOST: usize = 256;
 }

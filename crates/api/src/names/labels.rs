@@ -18,8 +18,7 @@ pub const POOL: &str = "matriarch.dev/pool";
 /// The UID of the PostgresCluster whose data a claim or a retained object holds. The name is not enough,
 /// because a later cluster may reuse it.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
-/// The cluster of a volume repository, on its pod and claim. These do not have [`CLUSTER`], because they are
-/// not members.
+/// Takes the place of [`CLUSTER`] on the pod and claim of a volume repository, which is not a member.
 pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// The standard label for the tool that manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";
@@ -50,15 +49,15 @@ pub const SLICE_EPOCH: &str = "matriarch.dev/epoch";
 pub const RECORD: &str = "matriarch.dev/record";
 /// Annotation on the pod template: the hash of all settings whose change requires a new pod.
 pub const TEMPLATE_HASH: &str = "matriarch.dev/template-hash";
-/// Annotation on the StatefulSet: a missing pod, and the minute in which the operator last asked Kubernetes
-/// to create it.
+/// Annotation on the StatefulSet while a pod is missing: the pod's name and the current minute. Each change
+/// makes Kubernetes try again to create the pod.
 pub const ASKED_FOR: &str = "matriarch.dev/asked-for";
 /// Annotation on a PostgresCluster: any new value starts an ordered restart of all members.
 pub const RESTARTED_AT: &str = "matriarch.dev/restarted-at";
 /// Annotation on a PostgresCluster: any new value replaces the certificate authority (K10).
 pub const ROTATE_CA: &str = "matriarch.dev/rotate-ca";
-/// Annotation on a PostgresCluster: members, such as `pg-1,pg-2`, that a rotation of the certificate
-/// authority does not wait for while they are unreachable.
+/// Annotation on a PostgresCluster: a list of members, such as `pg-1,pg-2`. A rotation of the certificate
+/// authority does not wait for these members while they are unreachable.
 pub const ROTATE_CA_WITHOUT: &str = "matriarch.dev/rotate-ca-without";
 
 /// Annotation on a PostgresCluster: a forced promotion, such as `{"member": "pg-1", "epoch": 7,

@@ -1,7 +1,6 @@
 //! Paths inside a member's container.
 
-/// The mount point of the data volume, which holds PGDATA, the member's promise and its last copy of the
-/// settings.
+/// The mount point of the data volume, which holds PGDATA, the member's promise and a copy of the settings.
 pub const VOLUME: &str = "/var/lib/matriarch";
 /// PGDATA. It is a subdirectory, because the kubelet changes the mode of the mount point.
 pub const PGDATA: &str = "/var/lib/matriarch/pgdata";
@@ -11,10 +10,10 @@ pub const BIN: &str = "/matriarch/bin";
 pub const AGENT: &str = "/matriarch/bin/matriarch-agent";
 /// The agent in its own image.
 pub const AGENT_IN_IMAGE: &str = "/usr/local/bin/matriarch-agent";
-/// pgBackRest in a member's container, with its loader and libraries, which are patched to this directory.
-/// The init container copies it there in clusters with `spec.backup`.
+/// The directory with pgBackRest, its dynamic loader and its libraries, which are patched to run from this
+/// path. The init container fills it in clusters with `spec.backup`.
 pub const PGBACKREST: &str = "/matriarch/bin/pgbackrest";
-/// The same directory in the agent's image.
+/// The directory with pgBackRest in the agent's image.
 pub const PGBACKREST_IN_IMAGE: &str = "/usr/local/lib/pgbackrest";
 /// Where the init container writes the generated `passwd` and `group` (P26).
 pub const ETC: &str = "/matriarch/etc";
@@ -22,8 +21,8 @@ pub const ETC: &str = "/matriarch/etc";
 pub const PASSWD: &str = "/matriarch/etc/passwd";
 /// The generated `group`, mounted over `/etc/group`.
 pub const GROUP: &str = "/matriarch/etc/group";
-/// The generated `nsswitch.conf`, mounted over `/etc/nsswitch.conf` where pgBackRest runs. It keeps the C
-/// library that is bundled with pgBackRest from loading NSS modules of the image's C library.
+/// The generated `nsswitch.conf`, mounted over `/etc/nsswitch.conf` where pgBackRest runs. pgBackRest brings
+/// its own C library, and this file keeps that library from loading the image's NSS modules.
 pub const NSSWITCH: &str = "/matriarch/etc/nsswitch.conf";
 /// A memory volume to which certificates and keys are copied, mode 0600 (K10).
 pub const TLS: &str = "/matriarch/tls";
@@ -33,6 +32,6 @@ pub const SOCKET: &str = "/var/run/postgresql";
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The volume in the pod of a volume repository.
 pub const REPOSITORY: &str = "/repository";
-/// The parent of the clusters' directories on that volume. The volume's root is not used, because
+/// The parent of the clusters' directories in a volume repository. The volume's root is not used, because
 /// `lost+found` there would be mistaken for a cluster.
 pub const REPOSITORY_CLUSTERS: &str = "/repository/clusters";

@@ -16,6 +16,5 @@ pub const HTTP_NAME: &str = "http";
 pub const PEER: u16 = 8009;
 /// The name of [`PEER`].
 pub const PEER_NAME: &str = "peer";
-/// pgBackRest's server, with mutual TLS: on standbys that are backed up, and in the pod of a volume
-/// repository.
+/// pgBackRest's server, with mutual TLS. It runs on standbys that are backed up and in a volume repository.
 pub const BACKUP: u16 = 8010;

@@ -23,7 +23,7 @@ pub enum LeaseResponse {
     /// The Lease was written and has this version.
     Written(u64),
     Conflict,
-    /// An error that proves nothing, or no answer.
+    /// No answer, or an error that leaves open whether the request took effect.
     Unknown,
 }
 
@@ -57,7 +57,7 @@ impl LeaseApiServer {
         LeaseResponse::Written(self.revision)
     }
 
-    /// Stores a Lease without checking for conflicts or counting a request.
+    /// Stores a Lease directly: this checks no version and does not count in `writes`.
     pub fn put(&mut self, content: Content) {
         self.revision += 1;
         self.lease = Some(StoredLease { version: self.revision, content });

@@ -14,7 +14,7 @@ pub enum CandidateStep {
     Wait(ha::Instant),
 }
 
-/// A [`Candidate`] with its driver. The public fields are mutations that make the driver break a rule.
+/// A [`Candidate`] with the code that drives it. Each public field turns on a deliberate bug (a mutation).
 #[derive(Debug)]
 pub struct SimulatedCandidate {
     candidate: Candidate,
@@ -25,7 +25,6 @@ pub struct SimulatedCandidate {
 }
 
 impl SimulatedCandidate {
-    /// Wraps a candidate, with both mutations off.
     pub fn new(candidate: Candidate) -> Self {
         Self { candidate, wall_clock: false, without_version: false }
     }
@@ -100,8 +99,7 @@ impl SimulatedCandidate {
         self.candidate.epoch()
     }
 
-    /// Ends the term and returns the request that releases the Lease. `None` if the candidate cannot step
-    /// down.
+    /// Ends the term and returns the request that releases the Lease; `None` if the candidate does not lead.
     pub fn step_down(&mut self, now: LocalTime) -> Option<LeaseRequest> {
         let clock = self.clock(now);
         let request = self.candidate.step_down(None, clock).ok()?;

@@ -1,5 +1,4 @@
-//! The command line of `matriarch-elector-sim`: runs many seeds, traces one, or checks that mutations are
-//! detected.
+//! The command line of the simulator: runs many seeds, traces one, or checks that mutations are detected.
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -7,7 +6,7 @@ use elector_sim::run::measure_failover;
 use elector_sim::{ElectionMutation, ElectionOutcome, WorldKind, run_seed};
 use sim::parallel;
 
-/// A mutation counts as undetected if none of this many seeds finds a violation.
+/// The number of seeds to try before a mutation counts as undetected.
 const SEEDS_PER_MUTATION: u64 = 1500;
 
 /// Seeded simulator of the generic leader election.

@@ -1,5 +1,4 @@
-//! Simulates a machine's two clocks: boot time, which may run slightly fast or slow, and wall time, which may
-//! also jump.
+//! Simulates a machine's boot-time clock and wall clock. Both may run fast or slow; only wall time can jump.
 
 use ha::Instant;
 
@@ -33,19 +32,19 @@ impl Clock {
     /// The local time at the true time `real`.
     pub fn at(&self, real: u64) -> LocalTime {
         let boot = self.boot + (real - self.real) * self.permille / 1000;
-        // All wall clocks are set from one source, but run at the rate of their machine.
+        // Wall time is the true time plus an offset, plus the same drift as the boot time.
         let drift = boot.wrapping_sub(self.boot).wrapping_sub(real - self.real);
         let wall = real.wrapping_add(self.wall_offset).wrapping_add(drift);
         LocalTime { boot: Instant(boot), wall }
     }
 
-    /// The true time, rounded up, at which the boot-time clock shows `boot`, but not before `real`.
+    /// The true time at which the boot-time clock shows `boot`, rounded up. Returns `real` if that is later.
     pub fn when(&self, boot: Instant, real: u64) -> u64 {
         let left = boot.0.saturating_sub(self.boot);
         (self.real + (left * 1000).div_ceil(self.permille)).max(real)
     }
 
-    /// Changes the rate of both clocks.
+    /// Changes the rate of both clocks from the true time `real` on.
     pub fn set_rate(&mut self, permille: u64, real: u64) {
         let now = self.at(real);
         (self.real, self.boot, self.permille) = (real, now.boot.0, permille);

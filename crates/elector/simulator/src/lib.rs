@@ -10,8 +10,8 @@
 //! - **E4** While every request arrives and only answers get lost, no term ends.
 //! - **E5** Without faults, the Lease is written once for each renewal and rarely read.
 //!
-//! E1 has a limit: if the Lease is deleted while no candidate remembers its TTL, each candidate waits for its
-//! own TTL. So the Lease is never deleted in worlds where the TTLs differ.
+//! E1 has a limit: if the Lease is deleted and no candidate remembers the holder's TTL, each candidate waits
+//! only for its own TTL, which may be shorter. So the Lease is never deleted in worlds where the TTLs differ.
 //!
 //! The model must be as harsh as reality: requests arrive long after their sender has given up, answers to
 //! successful writes get lost, watches lag, and frozen processes continue where they stopped.

@@ -1,5 +1,4 @@
-//! Mutations that each break one rule of the election. They test the simulator, which must detect all of
-//! them.
+//! Mutations are deliberate bugs that each break one rule of the election. The simulator must detect all.
 
 use ha::{Rule, Rules};
 

@@ -17,7 +17,7 @@ pub struct ElectionOutcome {
 
 /// The last phase of a run, in which the leader must not change (E3).
 const REST: u64 = 30 * SECOND;
-/// Allows for renewals with the shortest TTL, 5 s, on a fast clock, plus a few other writes (E5).
+/// The limit of writes during `REST`: renewals at the shortest TTL (5 s) on a fast clock, plus a few (E5).
 const MAX_WRITES_AT_REST: u64 = 30;
 
 pub fn run_seed(

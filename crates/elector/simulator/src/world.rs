@@ -28,7 +28,7 @@ pub enum WorldKind {
 
 /// The duration of the phase with faults.
 pub const FAULTS: u64 = 120 * SECOND;
-/// The duration of the phase after the faults. At its end the world must be at rest (E3).
+/// The duration of the phase after the faults. At its end there must be a stable leader (E3).
 pub const RECOVERY: u64 = 75 * SECOND;
 /// The true wall time at the start.
 const WALL: u64 = 1_700_000_000 * SECOND;
@@ -75,7 +75,7 @@ struct CandidateHost {
     life: u64,
     /// Counts scheduled wake-ups. Only the newest one takes effect.
     wake: u64,
-    /// The current request, the time at which it was sent, and its number.
+    /// The request in flight, the time at which it was sent, and its number.
     call: Option<(LeaseRequest, LocalTime, u64)>,
     paused: bool,
     cut_off: bool,
@@ -259,7 +259,7 @@ impl LeaseWorld {
                     self.push(at, event);
                 }
             }
-            // A watch that starts again begins with the current state.
+            // A restarted watch first delivers the current state of the Lease.
             LeaseEvent::Reconnect(node) => {
                 self.nodes[node].cut_off = false;
                 self.notify_watch(node);

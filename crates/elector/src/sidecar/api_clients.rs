@@ -1,6 +1,5 @@
 //! Builds the sidecar's clients for the API server. They do not retry, because retries could outlast a
-//! deadline. They read their credentials again when the API server refuses them
-//! (`tests/sidecar/credentials.rs`).
+//! deadline. After a 401 they read their credentials again (`tests/sidecar/credentials.rs`).
 
 use std::{sync::Arc, time::Duration};
 

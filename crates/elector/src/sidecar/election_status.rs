@@ -53,7 +53,7 @@ pub struct ElectionStatus {
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);
-    // A leader's view is never stale, because its own deadline ends its term before the TTL is over.
+    // The leader's own view is never stale: it stops leading before the view is one TTL old.
     let ttl = view.ttl.unwrap_or_default().max(ttl);
     let stale = !is_leader && age.is_none_or(|age| age > ttl);
     let own = match view.leadership {
@@ -62,8 +62,8 @@ pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> 
     };
     let leader = match (&own, &view.holder) {
         (Some(_), _) => Some(me),
-        // The Lease may still name this candidate, an earlier start of it, or another pod of the same name.
-        // An application that sees its own name would act as the leader, so report no leader.
+        // This process does not lead, but the Lease has its name: from its last term, an earlier start or
+        // another pod. Report no leader, because an application that sees its own name would act as one.
         (None, Some((_, name))) if name == me => None,
         _ if stale => None,
         _ => view.leader(now),

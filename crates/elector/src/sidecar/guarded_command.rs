@@ -65,8 +65,7 @@ impl GuardedCommand {
         let _ = self.input.write_all(message.to_string().as_bytes()).await;
     }
 
-    /// Waits until the command has ended with all its children. Returns its exit code, or 128 plus the
-    /// signal.
+    /// Waits until the command and all its children have ended. Returns its exit code, or 128 + its signal.
     ///
     /// # Errors
     /// If the watchdog cannot be observed.

@@ -1,5 +1,5 @@
 //! The sidecar's HTTP interface: the full status at `/status`, changes at `/wait` and `/events`, and the
-//! leader's name at any path without another meaning.
+//! leader's name at any path without its own route.
 //!
 //! Every response comes from one local snapshot, without a request to the API server. It never names a leader
 //! whose term is over. If the snapshot is older than the TTL, the status code is 503.
@@ -31,7 +31,7 @@ use crate::elector::{ElectorHandle, StepDownError};
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// Limits idle connections, and also those that wait at `/wait` and `/events`.
+/// The limit of open connections, including idle ones and those that wait at `/wait` and `/events`.
 const MAX_CONNECTIONS: usize = 512;
 
 /// Reports the status of the election.
@@ -66,8 +66,7 @@ impl StatusReporter {
         status_of(&self.0.view.borrow(), &self.0.me, self.0.ttl, boottime())
     }
 
-    /// Waits until [`ElectionStatus::leader_state`] differs from that of `before`, and returns the new
-    /// status.
+    /// Returns the next status whose [`ElectionStatus::leader_state`] differs from that of `before`.
     pub async fn wait_for_change(&self, before: &ElectionStatus) -> ElectionStatus {
         let mut view = self.0.view.clone();
         view.mark_changed();
@@ -131,7 +130,7 @@ fn status_code(status: &ElectionStatus) -> StatusCode {
     if status.stale { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }
 }
 
-/// Answers `{"name": …}` at any other path, as the older sidecar does.
+/// Answers `{"name": …}` at any path without its own route, as the `leader-elector` sidecar does.
 async fn leader_name(State(reporter): State<StatusReporter>, method: Method) -> Response {
     if method != Method::GET && method != Method::HEAD {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
@@ -182,8 +181,7 @@ struct WaitQuery {
     timeout: Option<u64>,
 }
 
-/// Answers at once if the epoch differs from that in the request, otherwise at the next change or after the
-/// timeout.
+/// Answers at once if the request names another epoch than the current one, else at a change or the timeout.
 async fn wait(State(reporter): State<StatusReporter>, Query(query): Query<WaitQuery>) -> Response {
     let before = reporter.status();
     if query.epoch.is_some() && query.epoch != before.epoch {

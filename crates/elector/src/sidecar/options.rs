@@ -1,4 +1,4 @@
-//! The sidecar's command line, which accepts all options of the older sidecar that this one replaces.
+//! The sidecar's command line, which accepts all options of the older `leader-elector` sidecar.
 //!
 //! Manifests for the older sidecar must work with only the image changed
 //! (`tests::old_manifests_are_understood`). Therefore underscores count as hyphens, one leading hyphen counts
@@ -43,20 +43,18 @@ pub struct Options {
     /// The context of the kubeconfig. Defaults to its current context.
     #[arg(long, env = "MATRIARCH_ELECTOR_CONTEXT", requires = "kubeconfig")]
     pub context: Option<String>,
-    /// Candidates with a higher priority acquire a free Lease first. With 0, this candidate only watches and
-    /// never leads.
+    /// Candidates with a higher priority acquire a free Lease first. With 0, this candidate never leads.
     #[arg(long, env = "MATRIARCH_ELECTOR_PRIORITY", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub priority: u32,
     /// Accepts POST /step-down from outside the pod, too.
     #[arg(long, env = "MATRIARCH_ELECTOR_ALLOW_REMOTE_STEP_DOWN", action = ArgAction::Set, num_args = 0..=1,
         require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub allow_remote_step_down: bool,
-    /// Labels this pod with KEY=LEADER while it leads and KEY=FOLLOWER while it does not. Needs `POD_NAME`
-    /// and `POD_UID`.
+    /// Labels this pod KEY=LEADER while it leads, otherwise KEY=FOLLOWER. Needs `POD_NAME` and `POD_UID`.
     #[arg(long, env = "MATRIARCH_ELECTOR_LABEL_PODS", value_name = "KEY=LEADER,FOLLOWER")]
     pub label_pods: Option<PodLabel>,
-    /// Points this Service, which must have no selector, at the leader. Needs `POD_NAME`, `POD_UID`, `POD_IP`
-    /// and `NODE_NAME`.
+    /// Points the Service of this name at the leader. The Service must have no selector. Needs `POD_NAME`,
+    /// `POD_UID`, `POD_IP` and `NODE_NAME`.
     #[arg(long, env = "MATRIARCH_ELECTOR_SERVICE")]
     pub service: Option<String>,
     /// A command to run when this pod becomes the leader. It is stopped, with all its children, when the term
@@ -66,8 +64,7 @@ pub struct Options {
     /// A command to run when this pod becomes a follower, including at startup.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_FOLLOW", value_name = "COMMAND")]
     pub exec_on_follow: Option<CommandWords>,
-    /// How long the command of --run may take to exit after SIGTERM. It is killed at the leader's deadline in
-    /// any case.
+    /// How long the command of --run may take to exit after SIGTERM, but never beyond the leader's deadline.
     #[arg(long, env = "MATRIARCH_ELECTOR_RUN_GRACE", default_value = "5s", value_parser = parse_duration)]
     pub run_grace: Duration,
     /// A command that runs only while this pod leads. All remaining arguments belong to it. Can also be set
@@ -90,8 +87,7 @@ pub struct Options {
     ignored: IgnoredLogOptions,
 }
 
-/// Options of the older sidecar's logging library. They are accepted and ignored, so that manifests need no
-/// change.
+/// The logging options of `leader-elector`. They are accepted and ignored, so that manifests need no change.
 #[derive(Debug, Clone, clap::Args)]
 struct IgnoredLogOptions {
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -135,8 +131,7 @@ impl Options {
     }
 }
 
-/// Replaces `_` by `-` in the names of options, and one leading hyphen by two. Leaves the command of `--run`
-/// unchanged.
+/// Replaces `_` by `-` in option names, and one leading hyphen by two. Leaves the command of `--run` as is.
 pub fn normalise_options(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut after_run = false;
     let mut normalized = Vec::new();

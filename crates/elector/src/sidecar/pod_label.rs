@@ -40,7 +40,8 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // Delay the release of the Lease by at most one call. If that fails, keep trying after the release.
+        // Holding `lead` delays the release of the Lease, so wait for one call's timeout at most. If the
+        // label is not set by then, keep trying after the release.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);
@@ -53,7 +54,7 @@ pub async fn keep_current(
     }
 }
 
-/// Retries until the label is set, or until the pod turns out to have been replaced.
+/// Retries until the label is set, or until the pod turns out to be deleted or replaced.
 async fn set_label(calls: &Calls, pod: &OwnPod, label: &PodLabel, leads: bool, retry: Duration) {
     let value = if leads { &label.leader } else { &label.follower };
     let mut is_reported = false;

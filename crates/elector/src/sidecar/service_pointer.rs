@@ -1,7 +1,8 @@
 //! Points a Service without a selector at this pod while the pod is the leader.
 //!
-//! Each write compares the epoch in the EndpointSlice and replaces exactly the version that it compared, so
-//! an older leader never overwrites a newer one (S5). The endpoints are removed before the Lease is released.
+//! The EndpointSlice stores the epoch of its writer. A leader replaces it by compare-and-swap, and only if
+//! that epoch is not higher than its own. So an older leader never overwrites a newer one (S5). The endpoints
+//! are removed before the Lease is released.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -127,7 +128,7 @@ impl ServicePointer {
     }
 }
 
-/// The route of a Service, which must have no selector and exactly one port.
+/// Takes the port and owner for the slices from a Service. It must have no selector and exactly one port.
 fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<SliceRoute> {
     let spec = service.spec.clone().unwrap_or_default();
     anyhow::ensure!(

@@ -1,10 +1,9 @@
-//! A process that ends a command and all its descendants before a deadline, even if the sidecar is frozen or
-//! dead.
+//! A process that ends a command and its descendants by a deadline, even if the sidecar is frozen or dead.
 //!
 //! The sidecar starts its own binary again with `__ward` as the first argument. It writes the deadline to the
 //! watchdog's standard input and extends it with each renewal of the Lease. The watchdog is the subreaper of
-//! everything that the command starts, so a process cannot escape by starting a new session. No descendant
-//! survives the deadline or the end of the input (`tests/sidecar/run.rs`).
+//! everything that the command starts, so a process cannot escape by starting a new session. All descendants
+//! are killed at the deadline, or when standard input is closed (`tests/sidecar/run.rs`).
 
 use std::{
     collections::BTreeMap,
@@ -68,8 +67,7 @@ fn parse_message(line: &str) -> Option<WatchdogMessage> {
     }
 }
 
-/// Replaces this process by the command, which the kernel kills if the watchdog ends. `None` if there is no
-/// command.
+/// Executes the command in this process; the kernel kills it if the watchdog ends. `None` without a command.
 pub(super) fn execute_command(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, rest) = arguments.split_first()?;
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
@@ -229,7 +227,7 @@ fn list_descendants() -> Vec<(i32, ProcStat)> {
         .collect();
     let descends = |pid: i32| {
         let mut at = pid;
-        // Limit the steps, because parents that changed during the listing could form a cycle.
+        // Limit the steps: processes may get new parents while `/proc` is read, so `all` may have a cycle.
         for _ in 0..=all.len() {
             match all.get(&at) {
                 Some(process) if process.parent == own_pid() => return true,

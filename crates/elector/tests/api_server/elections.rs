@@ -1,5 +1,4 @@
-//! Tests several candidates on one Lease: a change of leader, waiting for that change, and deletion of the
-//! Lease.
+//! Tests several candidates on one Lease: a change of leader, waiting for it, and deletion of the Lease.
 //!
 //! These tests fail if a successor waits for the TTL, if a response mixes two terms, or if a deleted Lease
 //! counts as free.
@@ -127,8 +126,8 @@ async fn a_lease_that_is_deleted_with_its_holder_is_not_free_before_its_holders_
     two.until("follows", |two| two.name() == "one");
     let started = Instant::now();
     let status = one.status();
-    // Kill the leader so that it cannot recreate the Lease. If it were only frozen, it could act until its
-    // deadline.
+    // Kill the leader so that it cannot recreate the Lease. The successor must still wait for the deadline,
+    // because it cannot tell a dead leader from a frozen one.
     one.kill();
     world.delete::<Lease>("web").await;
     let epoch = two.until_leads();

@@ -1,5 +1,4 @@
-//! Checks against a real API server that bad input causes a clear message and either a non-zero exit or a
-//! retry.
+//! Checks against a real API server that bad input causes a clear message and a non-zero exit or a retry.
 
 use std::net::TcpListener;
 

@@ -1,5 +1,4 @@
-//! Tests the elector against a real control plane without nodes (etcd, kube-apiserver and
-//! kube-controller-manager).
+//! Tests the elector against a real etcd, kube-apiserver and kube-controller-manager, without nodes.
 //!
 //! `cargo xtask test operator` starts the API server and sets `MATRIARCH_API_SERVER_KUBECONFIG`; without that
 //! variable every test fails. Each test has its own namespace. No test needs a fast machine: tests wait for

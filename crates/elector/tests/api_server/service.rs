@@ -80,8 +80,8 @@ async fn the_service_follows_the_leader_and_no_older_one_points_it() {
     one.signal(Signal::CONT);
     one.until("names the new leader", |one| one.name() == "web-1");
 
-    // Replay writes that the former leader could have had in flight: one with its old epoch, and one on the
-    // version of the slice that it had read.
+    // Send two writes that the former leader could have had in flight: one with its old epoch, and one with
+    // the slice's old resourceVersion.
     let route = SliceRoute {
         namespace: world.namespace.clone(),
         service: "web".to_owned(),

@@ -83,7 +83,6 @@ impl ElectorWorld {
         self.apply_as(object, false).await
     }
 
-    /// As `apply`, but as a dry run.
     pub(crate) async fn apply_dry_run(&self, object: &Value) -> Value {
         self.apply_as(object, true).await
     }
@@ -109,7 +108,6 @@ impl ElectorWorld {
             .await;
     }
 
-    /// The identity of the Lease's holder.
     pub(crate) async fn holder(&self, name: &str) -> Option<String> {
         self.api::<Lease>().get_opt(name).await.unwrap()?.spec?.holder_identity
     }

@@ -68,7 +68,6 @@ impl MockLeaseApi {
         self.lock().by_path.get(path).cloned()
     }
 
-    /// The holder that the Lease names.
     pub(crate) fn holder(&self) -> Option<String> {
         Some(self.get(LEASE)?["spec"]["holderIdentity"].as_str()?.to_owned())
     }
@@ -101,7 +100,6 @@ impl MockLeaseApi {
         api
     }
 
-    /// Deletes the Lease.
     pub(crate) fn delete_lease(&self) {
         let mut objects = self.lock();
         objects.revision += 1;
@@ -148,8 +146,7 @@ impl MockListener {
         *self.mode.lock().unwrap()
     }
 
-    /// Writes a kubeconfig for this listener into `directory`, and returns the command for a sidecar that
-    /// uses it.
+    /// Writes a kubeconfig for this listener into `directory`, and returns a sidecar command that uses it.
     pub(crate) fn sidecar_command(&self, directory: &Path, arguments: &[&str]) -> Command {
         let (kubeconfig, address) = (directory.join("kubeconfig"), self.address);
         let text = format!(

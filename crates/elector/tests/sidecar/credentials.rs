@@ -35,7 +35,6 @@ fn k11_a_replaced_token_is_read_again_however_late() {
     until("the file is read anew", || one.log().matches("they were read again").count() >= 4);
     one.until_leads();
     assert_eq!(one.get("/readyz").code, 200);
-    // The metrics count requests by the status of their response.
     let metrics = one.get("/metrics").body;
     assert!(metrics.contains("status=\"401\"") && metrics.contains("status=\"200\""), "{metrics}");
 }

@@ -1,5 +1,4 @@
-//! One test for each of the sixteen known defects of the older sidecar that this one replaces. Number 14 is
-//! in `input.rs`.
+//! One test for each of the sixteen known defects of the `leader-elector` sidecar (number 14: `input.rs`).
 
 use std::time::{Duration, Instant};
 

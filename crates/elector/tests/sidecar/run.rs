@@ -1,5 +1,4 @@
-//! Tests `--run`: the command runs only while its sidecar leads, and ends with all its children before the
-//! deadline.
+//! Tests `--run`: the command runs only while its sidecar leads, and ends with its children by the deadline.
 
 use std::path::Path;
 use std::time::Duration;

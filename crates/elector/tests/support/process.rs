@@ -48,8 +48,7 @@ pub(crate) fn command(kubeconfig: &Path, arguments: &[&str]) -> Command {
 }
 
 impl Sidecar {
-    /// Starts `command` with its output in `directory`, and waits until it logs the address that it listens
-    /// on.
+    /// Starts `command` with its output in `directory`, and waits until it logs its listening address.
     pub(crate) fn spawn(mut command: Command, directory: TempDir) -> Self {
         let file = |name: &str| std::fs::File::create(directory.path().join(name)).unwrap();
         let child = command.stdout(file("out")).stderr(file("log")).spawn().unwrap();
@@ -99,12 +98,11 @@ impl Sidecar {
         self.status()["isLeader"] == true
     }
 
-    /// The leader's name from `/`, the endpoint that is compatible with the older sidecar.
+    /// The leader's name from `/`, the endpoint that is compatible with the `leader-elector` sidecar.
     pub(crate) fn name(&self) -> String {
         self.get("/").json()["name"].as_str().unwrap().to_owned()
     }
 
-    /// Polls until `wanted` returns true.
     pub(crate) fn until(&self, what: &str, wanted: impl Fn(&Self) -> bool) {
         let start = Instant::now();
         while !wanted(self) {

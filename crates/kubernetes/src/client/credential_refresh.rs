@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::{ClientError, Clients};
 
-/// Limits renewals while the API server keeps answering 401. Renewals must continue even then, because valid
-/// credentials may be written to disk only later.
+/// The pause between renewals while the API server keeps answering 401. Renewals never stop altogether,
+/// because valid credentials may appear on disk later.
 const MIN_TIME_BETWEEN_RENEWALS: Duration = Duration::from_secs(10);
 
 /// Reads the credentials again and builds new clients with them.
@@ -26,7 +26,7 @@ pub(super) type Renew = Box<dyn Fn() -> BoxFuture<'static, Result<Clients, Clien
 pub struct ApiRequest {
     /// The verb as in RBAC rules: `get`, `list`, `watch`, `create`, `update`, `patch` or `delete`.
     pub verb: &'static str,
-    /// The resource, such as `pods`; `other` if this project does not use it.
+    /// The resource, such as `pods`; `other` if it is not listed in `RESOURCES`.
     pub resource: &'static str,
     /// The HTTP status; `None` without an answer.
     pub status: Option<u16>,
@@ -34,8 +34,7 @@ pub struct ApiRequest {
 
 pub trait RequestObserver: Send + Sync {
     fn request_ended(&self, request: ApiRequest);
-    /// Called with true when the API server refuses even renewed credentials, and with false when it accepts
-    /// them again.
+    /// Gets true when the API server refuses even renewed credentials, and false when it accepts them again.
     fn credentials_refused(&self, refused: bool);
 }
 
@@ -47,7 +46,7 @@ struct RefreshingClients {
 
 struct CredentialState {
     clients: Clients,
-    /// The number of renewals. A late 401 for older credentials must not renew the newer ones.
+    /// Counts renewals, so that a late 401 for older credentials does not cause another one.
     generation: u64,
     renewing: bool,
     /// When the credentials were last renewed. Cleared as soon as the API server accepts them.
@@ -168,7 +167,7 @@ fn error_with_source(error: &ClientError) -> String {
     }
 }
 
-/// The resources that this project uses.
+/// The resources that metrics count by name. All others count as `other`.
 const RESOURCES: [&str; 17] = [
     "configmaps",
     "endpointslices",

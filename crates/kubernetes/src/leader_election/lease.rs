@@ -23,8 +23,7 @@ pub const ELECTION_ANNOTATION: &str = "matriarch.dev/election";
 struct Annotation {
     epoch: Option<u64>,
     renewal: u64,
-    /// `spec.renewTime` when this annotation was written. If they differ, another program has renewed the
-    /// Lease.
+    /// A copy of `spec.renewTime`. If the two differ, another program has renewed the Lease since.
     renew_time: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     successor: Option<String>,

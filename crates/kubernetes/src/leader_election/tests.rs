@@ -30,7 +30,8 @@ struct RunningCandidate {
     cut_off: Arc<AtomicBool>,
 }
 
-/// Adds list and watch requests to the store. A watch sends the Lease if it has changed, and then ends.
+/// Answers from the store, including list and watch requests. A watch sends the Lease if it has changed since
+/// the requested version, and then ends.
 fn answer(store: &MockStore, request: &MockRequest) -> MockResponse {
     if request.method != "GET" || request.path != LEASES {
         return store.answer(request);

@@ -5,7 +5,7 @@ use ha::election::Content;
 use super::{LeaseEvent, LeaseWorld, WorldKind};
 
 impl LeaseWorld {
-    /// Injects one random fault. Only `Chaos` worlds have faults of this kind.
+    /// Injects one random fault, but only in a `Chaos` world.
     pub(super) fn inject_fault(&mut self) {
         let index = self.dice.index(self.nodes.len());
         let leader = self.leaders().first().copied().unwrap_or(index);

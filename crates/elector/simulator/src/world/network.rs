@@ -1,5 +1,4 @@
-//! Simulates requests, answers and watch events between the candidates and the API server, with delays and
-//! losses.
+//! Simulates requests, answers and watch events between candidates and API server, with delays and losses.
 
 use sim::dice::SECOND;
 
@@ -119,7 +118,7 @@ impl LeaseWorld {
             return;
         }
         let now = node.clock.at(self.now);
-        // This happens even during a request, whereas the real driver waits until the request has ended.
+        // The event is delivered even while a request is in flight, whereas the real driver would wait.
         if let Some(candidate) = node.candidate.as_mut() {
             candidate.observe_lease(stored, now);
         }
