@@ -66,8 +66,7 @@ pub(crate) struct Arguments {
     /// Changes an unrelated EndpointSlice every 500 ms during the measurement.
     #[arg(long)]
     slice_changes: bool,
-    /// Adds transfers and list appends, which detect more anomalies than single rows, and observes every
-    /// member continuously.
+    /// Adds transfers and list appends, which detect more anomalies than single rows, and polls every member.
     #[arg(long)]
     more_clients: bool,
     /// Background load on the system.
@@ -91,8 +90,7 @@ pub(crate) struct Arguments {
 enum MeasuredSystems {
     /// Matriarch alone.
     Matriarch,
-    /// Matriarch, then Patroni with its recommended and with its fastest legal settings, in the same rig and
-    /// run.
+    /// Matriarch, then Patroni with its recommended and its fastest valid settings, in the same run.
     Patroni,
 }
 

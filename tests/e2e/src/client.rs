@@ -23,16 +23,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the client to compare many rows with the database.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between fresh connections. It limits the precision of measured gaps, but two cores cannot
-/// sustain much more.
+/// The interval between fresh connections, each of which makes one write. It limits the precision of measured
+/// gaps, but two cores cannot sustain a much higher rate.
 const FRESH_INTERVAL: &str = "50ms";
-/// How many fresh connections may be open at once. This covers two seconds of hanging connections, so that
-/// new attempts need not wait for them.
+/// How many fresh connections may be open at once: enough that two seconds of hanging delay no new attempt.
 const FRESH_AT_ONCE: &str = "40";
 /// The interval between writes on the kept (long-lived) connection.
 const KEPT_INTERVAL: &str = "5ms";
-/// The interval between transfers, appends and deletions. They run rarely, because gaps are measured on
-/// single rows.
+/// The interval between transfers, appends and deletions. It is long, because gaps are measured on rows only.
 const COMPOUND_INTERVAL: &str = "50ms";
 
 /// What a PostgreSQL server reports about itself.
@@ -56,12 +54,12 @@ pub(crate) struct ClientOptions {
     pub(crate) node: Option<String>,
     /// Uses one long-lived connection and opens no fresh ones.
     pub(crate) only_kept: bool,
-    /// Adds transfers between accounts, appends to lists and deletions to the inserts of single rows.
+    /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
     /// Restarts the client with its node and keeps its logs. Use it with `only_kept`, because attempts on
     /// fresh connections that are in flight when the node dies are not logged.
     pub(crate) returns: bool,
-    /// Changes how the password is stored, so that logins need little processor time.
+    /// Stores the password with one round of hashing, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
     /// Members whose `pg_is_in_recovery()` the client records continuously.
     pub(crate) observe: Vec<String>,
@@ -143,7 +141,6 @@ impl ClientPod {
         report_duration(world, "longest gap", longest, target, HANG_LIMIT)
     }
 
-    /// Queries the state of the server at this host.
     pub(crate) async fn ask(&self, world: &E2eWorld, host: &str) -> Result<ServerState> {
         self.page(world, &format!("ask?host={host}")).await
     }
@@ -168,8 +165,8 @@ impl ClientPod {
     /// Stops the writers, compares their logs with the database through `pgwrite`, and deletes the pod.
     ///
     /// Fails if an acknowledged row is missing or duplicated, a refused or unattempted row exists, or lists
-    /// or accounts do not match their history. Also fails if a superseded member acknowledged a write, or two
-    /// members acknowledged writes at the same time.
+    /// or accounts do not match their history. Also fails if a former primary acknowledged a write after its
+    /// successor did, or two members acknowledged writes at the same time.
     pub(crate) async fn finish(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
         self.finish_with_logs(world, cluster).await.map(drop)
     }
@@ -200,8 +197,7 @@ impl ClientPod {
         Ok(judged.writers)
     }
 
-    /// Like [`Self::finish`], for a mode that may lose acknowledged rows. Returns the numbers of found and
-    /// lost rows.
+    /// Like [`Self::finish`], but tolerates lost rows. Returns the numbers of found and lost rows.
     pub(crate) async fn finish_counting(self, world: &E2eWorld, cluster: &Cluster) -> Result<(u64, u64)> {
         let judged = self.judge(world, cluster).await?;
         let wrong = judged.wrong();

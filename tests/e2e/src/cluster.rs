@@ -191,7 +191,6 @@ impl Cluster {
         self.wait_while(world, &format!("{type_} is cleared"), HEAL_TIMEOUT, problem).await.map(drop)
     }
 
-    /// Returns the name of the member that the record names now.
     pub(crate) async fn leader(&self, world: &E2eWorld) -> Result<String> {
         Ok(self.snapshot(world).await?.leader().context("the record names no leader")?.to_owned())
     }
@@ -225,7 +224,7 @@ pub(crate) fn clusters(world: &E2eWorld, namespace: &str) -> Api<kube::core::Dyn
     Api::namespaced_with(world.client.clone(), namespace, &resource)
 }
 
-/// Deletes all clusters of a namespace and their pods at once, with their volumes.
+/// Deletes all clusters of a namespace with their volumes, and all its pods by force.
 pub(crate) async fn delete_all(world: &E2eWorld, namespace: &str) -> Result<()> {
     let resources = clusters(world, namespace);
     let list = resources.list(&ListParams::default()).await.context("list clusters")?;
@@ -260,8 +259,8 @@ pub(crate) fn merge(target: &mut Value, change: &Value) {
     }
 }
 
-/// Prints how long something took, and fails above `limit`, which only a hang explains. Above `target` it
-/// also records the period, so that the members' logs for it are printed after the scenario.
+/// Prints how long something took, and fails above `limit`, which indicates a hang. Above `target` it also
+/// records the period, so that the members' logs of that period are printed after the scenario.
 pub(crate) fn report_duration(
     world: &E2eWorld,
     what: &str,

@@ -25,8 +25,7 @@ const MAX_EXPLAINED_LINES: usize = 300;
 const NOISE: [&str; 4] =
     ["waiting for WAL", "recovery has paused", "Execute pg_wal_replay_resume", "received SIGHUP"];
 
-/// Prints what the members logged in this period, except messages about clients, to explain why something was
-/// slow. Errors are ignored.
+/// Prints the members' logs of a slow period, except messages about clients. Errors are ignored.
 pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     let seconds = Timestamp::now().as_second().saturating_sub(when.start.as_second()).saturating_add(1);
     let mut lines = Vec::new();
@@ -47,8 +46,7 @@ pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     }
 }
 
-/// Formats a log line for printing. Returns `None` if it is outside `when`, is about a client, or is
-/// [`NOISE`].
+/// Formats a log line. Returns `None` if it is outside `when`, is about a client, or is [`NOISE`].
 fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
     let Ok(Value::Object(mut fields)) = serde_json::from_str::<Value>(line) else { return None };
     let mut text = |name: &str| match fields.remove(name) {

@@ -180,8 +180,7 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
     }
 }
 
-/// Reads the log of a pod from its start, skipping answers that are already known. Returns `Break` when the
-/// pod is gone.
+/// Reads a pod's log from its start, skipping known answers. Returns `Break` when the pod is gone.
 async fn follow_pod(pods: &Api<Pod>, pod: &str, logs: &Logs) -> std::ops::ControlFlow<()> {
     use std::ops::ControlFlow::{Break, Continue};
     let what = LogParams { container: Some("app".to_owned()), follow: true, ..LogParams::default() };

@@ -220,8 +220,7 @@ async fn break_control(world: &E2eWorld, how: &str, repair: &'static str, part: 
     world.rig(&["control", how, part]).await.map(drop)
 }
 
-/// Scales the victim's operator to 0 and waits until its pods are gone. Does nothing if the system has no
-/// operator.
+/// Scales the victim's operator, if it has one, to 0 and waits until the operator's pods are gone.
 pub(crate) async fn without_operator(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let Some(deployment) = &victim.operator else { return Ok(()) };
     let (namespace, name) = (deployment.namespace.clone(), deployment.name.clone());
@@ -281,8 +280,7 @@ pub(crate) async fn stop_api(world: &E2eWorld) -> Result<()> {
     break_control(world, "stop", "cont", "apiserver").await
 }
 
-/// Ends all faults. If one cannot be ended, the others are still ended, and the next call retries all of
-/// them.
+/// Ends all faults. If one cannot be ended, the others still are, and the next call retries them all.
 pub(crate) async fn end_all(world: &E2eWorld) -> Result<()> {
     let active = world.active_faults.borrow().clone();
     let mut outcomes = Vec::new();

@@ -1,5 +1,4 @@
-//! Records every change of the members' pods, of the record and of `pgwrite`, in the order in which they
-//! happened.
+//! Records every change of the members' pods, the record and `pgwrite`, in order.
 //!
 //! The history shows whether `pgwrite` ever pointed to an address without a running pod of that UID (K3), and
 //! who led when a pod began to terminate. It uses watches, because polling would miss changes between two
@@ -75,7 +74,7 @@ pub(crate) struct ObjectHistory {
 }
 
 impl ObjectHistory {
-    /// Starts the watches, which last for 290 s.
+    /// Starts the watches. The API server ends them after 290 s.
     pub(crate) async fn watch(world: &E2eWorld, cluster: &Cluster) -> Result<Self> {
         let log = Arc::new(Mutex::new(EventLog::default()));
         let mut watches = JoinSet::new();
@@ -107,7 +106,7 @@ impl ObjectHistory {
 
     fn in_order(&self) -> Result<Vec<VersionedChange>> {
         let mut events = self.lock()?.events.clone();
-        // The sort is stable: of the objects that existed at the start, pods stay first.
+        // The sort is stable, so among the objects that existed at the start, pods stay before slices.
         events.sort_by_key(|event| event.version);
         Ok(events)
     }
@@ -231,8 +230,8 @@ fn leader_change(lease: &Lease, gone: bool) -> Result<Change> {
 }
 
 fn find_stale(events: &[VersionedChange], until: Instant) -> Vec<StaleEndpoint> {
-    // The agent knows its address before the kubelet reports it to the API server. So while a pod has no
-    // address, assume the first one that is reported for it later.
+    // An agent may publish its address before the kubelet reports it in the pod's status. So for a pod
+    // without an address, assume the first address that is reported later.
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();
     for event in events {
         if let Change::Pod { uid, state: Some(PodState { ip: Some(ip), .. }), .. } = &event.change {

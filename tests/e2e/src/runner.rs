@@ -149,8 +149,7 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
     outcome
 }
 
-/// Waits for SIGINT or SIGTERM. The caller then ends the active faults before it exits, so that no node stays
-/// without power.
+/// Waits for SIGINT or SIGTERM, so that the caller can end the faults and no node stays without power.
 async fn interrupted() -> &'static str {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,

@@ -67,8 +67,7 @@ impl ClusterSnapshot {
         let read = services.and_then(|services| services.read.name.clone());
         let record = record_of(lease.as_ref())?;
         let members: Vec<MemberPod> = pods.items.iter().map(MemberPod::from).collect();
-        // With dual stack, only the pods' first family is compared here. The scenario `addresses` checks
-        // both.
+        // With dual stack, only one IP family is compared here. The scenario `addresses` checks both.
         let is_v6 = members.iter().filter_map(|member| member.ip.as_ref()).any(|ip| ip.contains(':'));
         let family = if is_v6 { "IPv6" } else { "IPv4" };
         Ok(Self {
@@ -180,7 +179,7 @@ impl ClusterSnapshot {
             return Some(format!("{} electorates in the record", record.electorates.len()));
         }
         let electors = record.electorates.iter().flat_map(|electorate| &electorate.members).count();
-        // A record with a lease means asynchronous mode, where no commit waits for standbys and the
+        // `lease_millis` is set only in asynchronous mode. There no commit waits for standbys, so the
         // electorate is empty.
         let wanted = if record.lease_millis.is_some() { 0 } else { instances.saturating_sub(1) };
         if electors != wanted {

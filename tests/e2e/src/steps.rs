@@ -40,8 +40,7 @@ pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, option
     Ok(exec(world, &cluster.namespace, &api::names::pod(&cluster.name, 0), &command).await?.trim() == "t")
 }
 
-/// Waits until a condition of the current generation has this status and these words in its message, and
-/// prints it.
+/// Waits until a condition of the current generation has this status and these words, and prints its message.
 pub(crate) async fn expect_condition(
     world: &E2eWorld,
     cluster: &Cluster,
@@ -74,8 +73,8 @@ pub(crate) async fn set_secret(world: &E2eWorld, namespace: &str, name: &str, da
     applied.map(drop).with_context(|| format!("write the Secret {name}"))
 }
 
-/// Adds to a pod spec the settings that the `restricted` Pod Security profile requires of the pod itself, and
-/// runs it as the PostgreSQL user. Fields of `spec` take precedence.
+/// Adds the pod-level settings that the `restricted` Pod Security profile requires, and runs the pod as the
+/// PostgreSQL user. Fields of `spec` take precedence.
 pub(crate) fn restricted_pod_spec(spec: &Value) -> Value {
     let mut restricted = json!({
         "automountServiceAccountToken": false,

@@ -1,4 +1,4 @@
-//! The environment that all scenarios use: the API server, the commands of the rig, and the shared cluster.
+//! What all scenarios use: the API server, the rig (the local test Kubernetes), and the shared cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -180,7 +180,6 @@ impl E2eWorld {
         Ok(nodes.iter().map(ResourceExt::name_any).collect())
     }
 
-    /// Returns a node that is not in `avoid`.
     pub(crate) async fn node_besides(&self, avoid: &[&str]) -> Result<String> {
         let nodes = self.nodes().await?;
         let node = nodes.into_iter().find(|node| !avoid.contains(&node.as_str()));
@@ -222,8 +221,7 @@ impl E2eWorld {
         self.namespaces.borrow().clone()
     }
 
-    /// Returns the three-member cluster that scenarios without special needs share, and creates it if
-    /// necessary.
+    /// Returns the three-member cluster that most scenarios share, and creates it if necessary.
     pub(crate) async fn shared(&self) -> Result<Rc<Cluster>> {
         let existing = self.shared.borrow().clone();
         if let Some(cluster) = existing {

@@ -1,8 +1,8 @@
 //! Simulates the kubelets and agents of one cluster: pods get addresses and become ready, one member leads,
 //! the record and the EndpointSlices are written, and the operator's requests are followed.
 //!
-//! The simulation is deterministic. A leader stays leader as long as its pod may return, and changes only
-//! when the operator requests a switchover. So the same writes of an operator always lead to the same state.
+//! The simulation is deterministic: the leader changes only when the operator requests a switchover, and a
+//! missing leader's pod is waited for. So the same writes of an operator always lead to the same state.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -44,7 +44,6 @@ impl Drop for FakeAgents {
 }
 
 impl FakeAgents {
-    /// Starts the simulation for the cluster `name`.
     pub fn start(world: &OperatorWorld, name: &str) -> Self {
         let (world, name) = (world.clone(), name.to_owned());
         Self(tokio::spawn(async move {
@@ -133,7 +132,7 @@ async fn play_kubelet(world: &OperatorWorld, pod: &Pod) {
     let _ = world.merge_status(&POD, &facts.name, &status).await;
 }
 
-/// Simulates the scheduler. A pod with a node selector needs a matching node, and any other pod needs none.
+/// Simulates the scheduler. A pod with a node selector needs a matching Node; any other pod always fits.
 async fn has_node(world: &OperatorWorld, pod: &Pod) -> bool {
     let Some(selector) = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref()) else { return true };
     let labels: Vec<String> = selector.iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -60,8 +60,7 @@ pub fn tree() -> PathBuf {
 }
 
 impl OperatorWorld {
-    /// Creates a namespace whose name begins with `name`. The first call also installs the CRDs, RBAC and
-    /// policies.
+    /// Creates a namespace with the prefix `name`. The first call also installs CRDs, RBAC and policies.
     pub async fn new(name: &str) -> Self {
         static INSTALLED: OnceCell<()> = OnceCell::const_new();
         let config = administrator_config().await;
@@ -111,7 +110,6 @@ impl OperatorWorld {
         self.dynamic(kind).delete(name, &DeleteParams::default()).await.unwrap();
     }
 
-    /// Applies a merge patch to an object.
     pub async fn merge(&self, kind: &ResourceKind, name: &str, patch: &Value) {
         let api = self.dynamic(kind);
         api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
@@ -127,7 +125,6 @@ impl OperatorWorld {
         self.dynamic(kind).create(&PostParams::default(), &object).await.unwrap();
     }
 
-    /// Returns the UID of an object, or `None` if the object does not exist.
     pub async fn object_uid(&self, kind: &ResourceKind, name: &str) -> Option<String> {
         self.dynamic(kind).get_opt(name).await.unwrap()?.uid()
     }
@@ -153,7 +150,6 @@ impl OperatorWorld {
         .await;
     }
 
-    /// Creates a cluster with this spec.
     pub async fn create(&self, name: &str, spec: Value) -> PostgresCluster {
         self.create_from_manifest(&json!({"apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster",
             "metadata": {"name": name}, "spec": spec}))
@@ -186,7 +182,7 @@ impl OperatorWorld {
         found.map_or_else(<_>::default, |found| (found.status, found.reason, found.message))
     }
 
-    /// Waits until a condition has this status, and every piece is its reason or a part of its message.
+    /// Waits until a condition has this status, and each of `pieces` equals its reason or is in its message.
     pub async fn wait_for_condition(&self, name: &str, type_: &str, status: &str, pieces: &[&str]) -> String {
         let what = format!("{type_}={status} with {pieces:?}");
         wait::until(&what, async || {
@@ -316,8 +312,7 @@ pub const KINDS: [ResourceKind; 14] = [
     POD,
 ];
 
-/// Installs the CRDs, the operator's RBAC and the admission policies from the charts, and waits until all are
-/// in effect.
+/// Installs the CRDs, the operator's RBAC and the admission policies, and waits until all are in effect.
 async fn install(client: Client) {
     let params = PatchParams::apply("tests").force();
     for entry in std::fs::read_dir(tree().join("crds")).unwrap() {

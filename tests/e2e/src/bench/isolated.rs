@@ -1,7 +1,7 @@
 //! Measures for how long a primary that is cut off goes on acknowledging writes of a client on its own node.
 //!
-//! This module only counts. The logs of all clients are judged together later: whether what the old primary
-//! acknowledged is in the database, and whether another member acknowledged at the same time.
+//! This module only counts. Later, the logs of all clients show whether those writes are in the database, and
+//! whether another member acknowledged writes at the same time.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub(crate) struct Isolated {
     pub(crate) for_ms: u64,
 }
 
-/// A client on the node of the primary that connects to the address of that primary only.
+/// A client on the primary's node that connects only to the primary's own address.
 #[derive(Debug)]
 pub(crate) struct IsolatedClient(ClientPod);
 

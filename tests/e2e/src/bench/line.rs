@@ -32,7 +32,6 @@ pub(crate) const SLICE_CHANGES: &str = "slice-changes";
 /// The default duration, in seconds, of a fault that must cause no failover.
 pub(crate) const DEFAULT_AWAY_S: u64 = 60;
 
-/// The result of one repetition.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ResultLine {
@@ -66,8 +65,7 @@ pub(crate) struct ResultLine {
     pub(crate) from: String,
     /// The primary after the fault.
     pub(crate) to: String,
-    /// How long it took to cause the fault. `epoch_ms` includes at most this much time before the fault took
-    /// effect.
+    /// How long the injection took. `epoch_ms` is measured from its start, so it may be this much too high.
     #[serde(default)]
     pub(crate) made_ms: u64,
     /// Milliseconds from just before the fault until the record showed a new, open epoch. It is missing if no
@@ -77,15 +75,14 @@ pub(crate) struct ResultLine {
     /// The longest time without an acknowledgement, by kind of connection, from the fault until writes
     /// resumed. For a fault that must cause no failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// The longest time without an acknowledgement after that period, until record, labels, route and
-    /// databases agreed again.
+    /// The longest time without an acknowledgement after the period of `gap_ms`, until record, labels, route
+    /// and databases agreed again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,
     /// The time from the end of the fault until record, labels, route and databases agreed again.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
-    /// The longest time after the fault in which the record, the label and the write route disagreed on the
-    /// primary.
+    /// The longest time after the fault in which record, label and write route disagreed on the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) apart_ms: Option<u64>,
     /// All acknowledged writes of the repetition, including lost ones.
@@ -94,12 +91,10 @@ pub(crate) struct ResultLine {
     pub(crate) doubtful: u64,
     /// Acknowledged rows that are not in the database. They fail the repetition unless the mode allows loss.
     pub(crate) lost: u64,
-    /// The bytes of WAL that the system reported as lost. Set only if the mode allows loss and rows were
-    /// lost.
+    /// The bytes of WAL that the system reported as lost. Set only if the mode allowed the lost rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_bytes: Option<i64>,
-    /// Counts the writes that an isolated primary acknowledged to a client on its node. `acknowledged`
-    /// includes them.
+    /// The writes that an isolated primary acknowledged to a client on its node. Included in `acknowledged`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) isolated: Option<Isolated>,
     /// The number of failed attempts, by outcome and SQLSTATE.
@@ -133,7 +128,6 @@ impl ResultLine {
         }
     }
 
-    /// The longest gap of all kinds of connections.
     pub(crate) fn longest_gap(&self) -> Option<u64> {
         self.gap_ms.values().max().copied()
     }
@@ -228,7 +222,6 @@ mod tests {
     fn a_missing_file_is_empty_and_one_that_cannot_be_opened_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(read(&directory.path().join("none.jsonl")).unwrap(), ResultFile::default());
-        // Only a missing file counts as empty. A file in place of a directory is an error.
         std::fs::write(directory.path().join("file"), "").unwrap();
         assert!(read(&directory.path().join("file/lines.jsonl")).is_err());
         assert!(read(directory.path()).is_err());

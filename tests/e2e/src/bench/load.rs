@@ -1,7 +1,6 @@
 //! Background load during a fault: other clients, a lagging standby, or dirty pages.
 //!
-//! Every system gets the same load. It comes from a separate pod that runs the client programs of the
-//! system's image.
+//! Every system gets the same load, from a separate pod that runs the client programs of the system's image.
 
 use std::time::Duration;
 
@@ -34,8 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// A load prints this when it is running. `pgbench` does so every second.
 const READY_MARKER: &str = "progress:";
 
-/// Fills the tables once, then runs the clients. Restarts `pgbench` when all its clients have lost their
-/// connections.
+/// Fills the tables once, then runs `pgbench`, and restarts it when all its clients are disconnected.
 const PGBENCH: &str = "pgbench --initialize --quiet --scale=16 \"$URI\" && for run in $(seq 1000); do \
      pgbench --no-vacuum --client=16 --jobs=2 --time=3600 --progress=1 \"$URI\"; sleep 0.1; done";
 /// Inserts rows of 1 kB, whose pages stay dirty because no checkpoint is due.
@@ -70,8 +68,8 @@ impl BackgroundLoad {
         if self != Self::DirtyPages {
             return json!({"postgres": postgres});
         }
-        // Use only two members, because each standby has as many dirty pages and all share the memory of one
-        // machine.
+        // Use only two members: a standby has as many dirty pages as the primary, and all members share the
+        // memory of one machine.
         let resources = json!({"requests": {"cpu": "100m", "memory": "1Gi"}});
         json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": {"size": "100Gi"}})
     }
@@ -151,8 +149,8 @@ pub(crate) struct LoadPod {
 }
 
 impl LoadPod {
-    /// Resumes the replay of a lagging standby just before the fault, so that the standby works but still has
-    /// its backlog.
+    /// Resumes the replay of the lagging standby. Call it just before the fault, so that the standby is
+    /// running but still has its backlog.
     pub(crate) async fn release(&self, world: &E2eWorld) -> Result<()> {
         if self.behind { faults::end_all(world).await.context("let the standby replay") } else { Ok(()) }
     }

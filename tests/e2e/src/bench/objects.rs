@@ -1,5 +1,5 @@
 //! Watches the objects of a namespace that may name a primary. Polling four kinds of objects ten times a
-//! second would cost the API server a quarter of a core, and it runs on the machine that is measured.
+//! second would cost the API server a quarter of a core on the machine that is being measured.
 //!
 //! Each system has its own way to find the primary in these objects.
 

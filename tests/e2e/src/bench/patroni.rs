@@ -1,10 +1,9 @@
 //! Runs Patroni for comparison, with the same PostgreSQL, nodes, clients and faults as Matriarch. It is
-//! deployed as its documentation recommends for Kubernetes, with either its recommended or its fastest valid
-//! settings.
+//! deployed as its documentation recommends, with either its recommended or its fastest valid settings.
 //!
-//! This module defines what counts as a term of Patroni, and when its cluster is healthy. It must neither
-//! help nor hinder Patroni: it ends only the faults that the rig caused, and restarts nothing. Where the
-//! manifests leave a choice, they use the option that is better for Patroni.
+//! This module defines what counts as a term (Patroni's equivalent of an epoch), and when Patroni is healthy.
+//! The benchmark must neither help nor hinder Patroni: it only ends its own faults, and restarts nothing.
+//! Where the manifests leave a choice, they use the option that is better for Patroni.
 
 mod objects;
 mod state;
@@ -38,7 +37,7 @@ const PORT: u16 = 8008;
 /// Timeout of a switchover request. Patroni answers only when the switchover is complete.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A set of Patroni's timing settings.
+/// A choice of Patroni's timing settings.
 pub(crate) trait Setting {
     /// The name in results and tables.
     const PEER: &'static str;
@@ -81,8 +80,8 @@ pub(crate) struct Patroni<S> {
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The last status that the leader wrote before its container was lost. The leader does not count as
-    /// serving until it writes a different status.
+    /// The last status that the leader wrote before its container was lost. The new term is not open until
+    /// the leader writes a different status.
     stale: String,
 }
 
@@ -137,8 +136,8 @@ impl<S: Setting> System for Patroni<S> {
         !operator && !fault.concerns_objects() && !fault.steps_a_clock()
     }
 
-    /// PostgreSQL restarts by itself when one of its child processes dies. Patroni is PID 1 of the container,
-    /// so the container ends with it.
+    /// Under Patroni, PostgreSQL restarts by itself when one of its child processes dies. Killing Patroni
+    /// ends the container, because Patroni is PID 1.
     fn expected(fault: Fault) -> Expected {
         match fault {
             Fault::Postmaster if S::RESTARTS_IN_PLACE => Expected::Pause,
@@ -219,8 +218,7 @@ impl<S: Setting> System for Patroni<S> {
 impl<S> Patroni<S> {
     fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // As PID 1, Patroni starts itself again as a child with the same command line, so one pattern matches
-        // both.
+        // As PID 1, Patroni starts a child with the same command line, so one pattern matches both.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),

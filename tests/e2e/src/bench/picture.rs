@@ -1,5 +1,4 @@
-//! Draws one repetition as an SVG: acknowledged writes over time, and bands for the leader and each member's
-//! label.
+//! Draws one repetition as an SVG: acknowledged writes, the leader and the pod labels over time.
 //!
 //! The SVG has no scripts and embeds no fonts. Its colors are readable on light and dark pages.
 
@@ -43,7 +42,7 @@ pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String
     Ok(chosen.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Chooses for each fault and setting the repetition with the median gap, and names its file. A failed
+/// Chooses for each fault and series the repetition with the median gap, and names its file. A failed
 /// repetition is chosen only when all failed.
 fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     let mut settings: BTreeMap<String, usize> = BTreeMap::new();
@@ -198,7 +197,6 @@ fn draw_band(out: &mut String, axis: &Axis, (name, changes): (&str, &[(i64, Stri
             "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{BAND_HEIGHT}\" fill=\"{color}\"{faint}/>",
             (right - left).max(0.5)
         );
-        // Draw the text only if it fits.
         if right - left > 60.0 {
             let _ = writeln!(
                 out,

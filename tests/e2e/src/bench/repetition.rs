@@ -1,7 +1,7 @@
 //! One repetition: causes a fault while clients write, waits for its effect, ends it, and judges the result.
 //!
 //! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the
-//! line, and the rest is still measured.
+//! result line, and the measurement continues.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -70,7 +70,7 @@ impl Conditions {
     }
 }
 
-/// The phases of a repetition, in microseconds since 1970.
+/// The times at which the phases of a repetition begin, in microseconds since 1970.
 #[derive(Debug, Clone, Copy)]
 struct FaultTimes {
     fault: u64,
@@ -184,7 +184,7 @@ impl<S: System> InjectedFault<'_, S> {
     ) {
         let world = self.world;
         let expected = match self.conditions.lasts(self.fault) {
-            // With a fixed duration the primary may change or not.
+            // With a fixed duration, a failover is allowed but not required.
             Some(_) => Expected::Pause,
             None => self.faults().expected_by(S::expected),
         };
@@ -306,10 +306,9 @@ impl<S: System> InjectedFault<'_, S> {
             })
             .await?;
         } else {
-            // Let the first fault last for a second.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // No election is possible during such a fault, so the original victim still leads.
+        // If the first fault prevents elections, the original victim still leads.
         let next = if self.fault.prevents_elections() {
             self.victim.clone()
         } else {
@@ -323,8 +322,7 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        // This load needs a longer timeout, because the primary writes all dirty pages before it switches
-        // over.
+        // Dirty pages need a longer timeout, because the primary writes them all before it switches over.
         let timeout = if self.conditions.under == Some(BackgroundLoad::DirtyPages) {
             HANG_LIMIT * 10
         } else {
@@ -389,8 +387,7 @@ fn gaps(logs: &[Judgement]) -> BTreeMap<String, u64> {
     writers.map(|log| (log.mode.clone(), log.longest_gap.ms)).collect()
 }
 
-/// Reduces a failure to its outcome and SQLSTATE. The message is left out, because it contains addresses and
-/// times.
+/// Reduces a failure to its outcome and SQLSTATE, because the message contains addresses and times.
 fn kind_of(failure: &str) -> String {
     let mut words = failure.split(' ');
     let (outcome, code) = (words.next().unwrap_or("-"), words.next().unwrap_or("-"));

@@ -31,8 +31,7 @@ pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
     Ok(namespace)
 }
 
-/// Changes the slice until the future is dropped. Errors are ignored, because a fault may have stopped the
-/// API server.
+/// Changes the slice until the future is dropped. Ignores errors, because a fault may stop the API server.
 pub(crate) async fn keep_changing(world: &E2eWorld, namespace: &str) -> Infallible {
     let api: Api<EndpointSlice> = world.api(namespace);
     for round in 1_u64.. {
@@ -43,7 +42,7 @@ pub(crate) async fn keep_changing(world: &E2eWorld, namespace: &str) -> Infallib
     std::future::pending().await
 }
 
-/// Alternates between two documentation addresses, so that kube-proxy must change its rules every time.
+/// Alternates between two unused addresses, so that kube-proxy must change its rules every time.
 fn endpoints(round: u64) -> serde_json::Value {
     json!([{"addresses": [format!("192.0.2.{}", 1 + round % 2)], "conditions": {"ready": true}}])
 }

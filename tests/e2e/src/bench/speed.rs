@@ -1,5 +1,5 @@
-//! Measures how fast the machine is at the moment. On a shared machine a core may do half as much in a busy
-//! hour, and then everything that is measured takes twice as long.
+//! Measures how fast the machine is at the moment. On a shared machine a core may run at half speed in a busy
+//! hour, which doubles every measured time.
 
 use std::hint::black_box;
 use std::time::Instant;

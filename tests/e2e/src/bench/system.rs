@@ -1,7 +1,7 @@
 //! The interface of the measured systems, which lets them share the same faults, clients and clocks.
 //!
-//! A system reports who leads and when it is whole, and can request a switchover. The result is judged by the
-//! clients' logs, not by what the system reports.
+//! A system reports who leads and whether it is healthy, and can request a switchover. The result is judged
+//! by the clients' logs, not by what the system reports.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub(crate) const MEMBERS: usize = 3;
 pub(crate) struct LeaderView {
     /// The leader that the record names.
     pub(crate) leader: Option<String>,
-    /// A number that grows with each change of leader.
+    /// A number that grows with each change of leader. For Matriarch it is the epoch.
     pub(crate) term: u64,
     /// Whether the record allows the leader of this term to acknowledge writes.
     pub(crate) open: bool,
@@ -83,7 +83,7 @@ pub(crate) trait System: Sized {
         fault.expected()
     }
 
-    /// Waits until all members are ready and agree on the leader, and returns the leader.
+    /// Waits until the system is whole: all members are ready and agree on the leader. Returns the leader.
     async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim>;
 
     /// Returns the current leader, even if it is unhealthy.
@@ -92,8 +92,7 @@ pub(crate) trait System: Sized {
     /// Waits until record, labels, route and databases agree again after a fault.
     async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()>;
 
-    /// Derives the leader and the write route from the watched objects. It is called after every change of an
-    /// object.
+    /// Derives the leader and the write route from the watched objects. It is called after every change.
     fn view(&self, objects: &WatchedObjects) -> Result<LeaderView>;
 
     /// Returns the loss that the system reports after `since` (microseconds since 1970), or `None` if its
@@ -197,7 +196,6 @@ impl System for Matriarch {
     }
 }
 
-/// Returns a pod's name and its label `role`.
 fn role(pod: &Pod) -> (String, String) {
     (pod.name_any(), pod.labels().get(labels::ROLE).cloned().unwrap_or_else(|| "-".to_owned()))
 }

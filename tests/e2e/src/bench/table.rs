@@ -1,4 +1,4 @@
-//! Renders a Markdown table of percentiles. They use the nearest rank, so each value was really measured.
+//! Renders a Markdown table of percentiles. The nearest-rank method is used, so each value is a measured one.
 //!
 //! The times of failed repetitions are included, because otherwise a system would look better the more often
 //! it fails. The 99th percentile is omitted below 100 repetitions, where it would equal the maximum.
@@ -14,8 +14,7 @@ const MIN_REPETITIONS_FOR_P99: usize = 100;
 /// The empty merge patch.
 const DEFAULT_SETTINGS: &str = "{}";
 
-/// Renders one row per fault and system, in the order of [`Fault`]. Other systems and settings come below our
-/// defaults.
+/// Renders one row per fault and series, in the order of [`Fault`]. Matriarch with its defaults comes first.
 pub(crate) fn table(lines: &[ResultLine]) -> String {
     let groups = grouped(lines);
     let ranks = ranks(groups.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0));

@@ -1,8 +1,7 @@
-//! Records over time who led around a fault, which label each member had, and how many writes were
-//! acknowledged.
+//! Records the leader, each member's label and the number of acknowledged writes around a fault.
 //!
-//! Writes come from the clients' logs and count at the time of their acknowledgement. Roles come from the API
-//! server, so the picture shows none while it does not answer.
+//! Writes come from the clients' logs and count at the time of their acknowledgement. Leader and labels come
+//! from the API server, so their bands (rows in the picture) are empty while it does not answer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,8 +25,7 @@ pub(crate) const NOBODY: &str = "-";
 /// What the API server showed over time.
 #[derive(Debug, Default)]
 pub(crate) struct ViewHistory {
-    /// Each change of the view, with its time in microseconds since 1970. `None` means that the state was
-    /// unknown.
+    /// Each change of the view, with its time in microseconds since 1970. `None` means an unknown state.
     views: RefCell<Vec<(u64, Option<LeaderView>)>>,
 }
 

@@ -20,12 +20,11 @@ pub(crate) struct Gap {
     pub(crate) ms: u64,
 }
 
-/// The summary of one writer's log. The fields from `lost` on are set only after a comparison with the
-/// database.
+/// The summary of one writer's log. `lost` and the later fields need a comparison with the database.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) writer: String,
-    /// `fresh`, `kept` or `read`, or the name of the workload if that is not single rows.
+    /// For single rows, the kind of connection: `fresh`, `kept` or `read`. Otherwise the workload's name.
     pub(crate) mode: String,
     #[serde(default)]
     workload: String,
@@ -52,7 +51,7 @@ pub(crate) struct Judgement {
     /// Rows that exist although they were refused or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
-    /// Appends that precede another append in their list, although they began after it was acknowledged.
+    /// Appends that stand before an append that was already acknowledged when they began.
     #[serde(default)]
     reordered: u64,
     /// Appends whose position differs from the acknowledged one.
@@ -80,8 +79,8 @@ impl Judgement {
         ["", "rows"].contains(&self.workload.as_str())
     }
 
-    /// Sets `mode` to the name of the workload unless it writes single rows, because the gap of a transfer
-    /// cannot be compared with that of a row.
+    /// For workloads other than single rows, sets `mode` to the workload's name. That keeps their gaps apart
+    /// from those of rows, with which they cannot be compared.
     pub(super) fn by_workload(mut self) -> Self {
         if !self.is_of_rows() {
             self.mode.clone_from(&self.workload);
@@ -89,8 +88,8 @@ impl Judgement {
         self
     }
 
-    /// Describes all violations except lost rows. Asynchronous mode can only lose the tail of the WAL, so
-    /// these checks apply to it too.
+    /// Describes all violations except lost rows. These checks also hold in asynchronous mode, which can lose
+    /// only the tail of the WAL.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -191,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// Builds a report with one writer, whose counters `numbers` overrides.
+    /// Builds a verdict with one writer. `numbers` overrides the writer's counters.
     fn verdict(numbers: &serde_json::Value, at_once: &[&str], unjudged: u64) -> Verdict {
         let mut writer = json!({
             "writer": "kept_1", "mode": "kept", "workload": "rows", "ok": 9, "error": 0, "unknown": 0, "ok_begun": 9,

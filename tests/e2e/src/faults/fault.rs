@@ -5,12 +5,11 @@ use clap::ValueEnum as _;
 /// A fault of the primary or of its environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Fault {
-    /// No fault: a planned switchover.
+    /// A planned switchover, which is not a real fault.
     Switchover,
     /// `kill -9` of the postmaster alone.
     Postmaster,
-    /// `kill -9` of a client's backend. PostgreSQL then ends all other processes and does not restart by
-    /// itself.
+    /// `kill -9` of a client's backend. PostgreSQL then exits and does not restart by itself.
     Backend,
     /// `kill -9` of the checkpointer.
     Checkpointer,
@@ -172,8 +171,7 @@ impl FaultSequence {
 }
 
 impl Fault {
-    /// Returns all faults. Those that must not cause a failover come last, which [`Self::expected`] relies
-    /// on.
+    /// Returns all faults. Those that must cause no failover come last, as [`Self::expected`] requires.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied()
     }
@@ -259,8 +257,7 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // Standbys restart first. The primary restarts later, or not at all if a second fault removes it
-            // earlier.
+            // Standbys restart first, so a second fault may remove the primary before its own restart.
             Self::RollingRestart => Expected::Pause,
             _ if self < Self::AgentKilled => Expected::NewEpoch,
             _ => Expected::Nothing,

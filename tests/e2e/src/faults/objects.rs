@@ -16,7 +16,7 @@ use crate::world::{E2eWorld, merge_patch};
 /// An address from the range reserved for documentation, which no host has.
 const UNUSED_ADDRESS: &str = "192.0.2.1";
 
-/// Removes the label `role` from the pod of the victim, or changes it.
+/// Sets the label `role` of the victim's pod. `None` removes it.
 pub(super) async fn set_label(world: &E2eWorld, victim: &Victim, role: Option<&str>) -> Result<()> {
     let change = json!({"metadata": {"labels": {labels::ROLE: role}}});
     let pods: Api<Pod> = world.api(&victim.namespace);
@@ -56,7 +56,7 @@ pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str
     }
 }
 
-/// Changes a number in the record directly, without the marks by which members recognize their own writes.
+/// Changes a number in the record, but does not increase `generation` as a member's write would.
 pub(super) async fn edit_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     let found = leases.get(lease).await.context("look for the record")?;

@@ -87,7 +87,6 @@ pub(super) async fn kill_shim(world: &E2eWorld, victim: &Victim) -> Result<()> {
     Ok(())
 }
 
-/// Sends a signal to the kubelet of a node.
 pub(super) async fn signal_kubelet(world: &E2eWorld, node: &str, signal: &str) -> Result<()> {
     let script = format!(
         "for file in /proc/[0-9]*/cmdline; do \
@@ -127,8 +126,7 @@ fn each_process(container_id: &str, act: &str) -> Result<String> {
     Ok(format!("for pid in $(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); do {act}; done"))
 }
 
-/// Returns the ID without its scheme. The ID becomes part of a script, so only hexadecimal digits are
-/// allowed.
+/// Returns the ID without its scheme. Only hexadecimal digits are allowed, because the ID goes into a script.
 fn parse_container_id(id: &str) -> Result<&str> {
     let id = id.rsplit('/').next().unwrap_or_default();
     ensure!(
@@ -143,8 +141,8 @@ fn parse_container_id(id: &str) -> Result<&str> {
 /// status. Fails if fewer than `least` processes were killed.
 pub(crate) async fn kill_container(world: &E2eWorld, node: &str, id: &str, least: usize) -> Result<()> {
     let id = parse_container_id(id)?;
-    // The PIDs are sorted as text, so the script finds the container's PID 1 by the last number in NSpid. It
-    // ignores backends that exit in the meantime.
+    // The container's PID 1 need not be first in the list, because the PIDs are sorted as text. The script
+    // recognizes it by the last number in NSpid. Backends that exit in the meantime are ignored.
     let script = format!(
         "pids=$(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); first=; rest=; \
          for pid in $pids; do \

@@ -1,5 +1,4 @@
-//! Changes that a user requests. They are not faults, but they let a second fault hit while the operator is
-//! working.
+//! Changes that a user requests. They are not faults, but let a second fault hit while the operator is busy.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
@@ -30,8 +29,7 @@ pub(super) async fn add_member(world: &E2eWorld, victim: &Victim) -> Result<Requ
     requested_change(victim, Some(instances))
 }
 
-/// Toggles a parameter that needs a restart of every PostgreSQL. When it grows, the standbys restart first
-/// (P19).
+/// Toggles a parameter that restarts every PostgreSQL. When the value grows, standbys restart first (P19).
 pub(super) async fn restart_all(world: &E2eWorld, victim: &Victim) -> Result<RequestedChange> {
     const PARAMETER: &str = "max_connections";
     let found = find(world, victim).await?;

@@ -1,5 +1,4 @@
-//! Describes the member that a fault hits, in Matriarch or Patroni. That is the primary, except in faults of
-//! a standby.
+//! Describes the member of Matriarch or Patroni that a fault hits: usually the primary, sometimes a standby.
 
 use anyhow::{Context, Result};
 use api::names::{self, paths};
@@ -21,8 +20,7 @@ pub(crate) struct Victim {
     pub(crate) container_id: String,
     /// PGDATA in the PostgreSQL container.
     pub(crate) pgdata: String,
-    /// A shell pattern for the command line of the process that decides about roles. Spaces separate the
-    /// arguments.
+    /// A shell pattern for the command line (arguments joined by spaces) of the process that assigns roles.
     pub(crate) agent: String,
     /// A shell pattern for the command line of the container's PID 1.
     pub(crate) supervisor: String,

@@ -32,8 +32,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Moves a standby to a disk with this much free space. Deletes its pod, so that the next one uses the
-    /// disk.
+    /// Moves a standby to a disk with this much free space. The standby gets a new pod, which uses the disk.
     pub(crate) async fn replace(
         world: &E2eWorld,
         cluster: &Cluster,
@@ -90,7 +89,7 @@ async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
     Ok(path)
 }
 
-/// Fails unless this is the directory of that volume, since everything in it will be deleted.
+/// Fails unless `path` is the directory of the volume `name`, since everything in it will be deleted.
 fn ensure_own_directory(name: &str, path: &str) -> Result<()> {
     let path = Path::new(path);
     let plain = !path.components().any(|part| part.as_os_str() == "..");

@@ -1,5 +1,4 @@
-//! Clients reach the cluster at every address and by every name that they may use, and verify its
-//! certificate.
+//! Clients reach the cluster at every address and by every supported name, and verify its certificate.
 
 use anyhow::{Context, Result};
 use api::conditions::types;
@@ -57,8 +56,7 @@ async fn wait_for_role(world: &E2eWorld, cluster: &Cluster, options: &str, is_st
     wait::until(options, HEAL_TIMEOUT, connect).await
 }
 
-/// Uses a certificate like one from a public authority: it names no member, and its root is in another
-/// Secret.
+/// Uses a certificate like that of a public authority: it names no member, and its root is in another Secret.
 pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("tls").await?;
     let tls = json!({"secret": {"name": "mine"}, "caSecret": {"name": "root"}});
@@ -69,7 +67,7 @@ pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let service = world.api::<Service>(&namespace).get(&cluster.write_service).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).context("the Service has no address")?;
 
-    // The first round clones a member. In the second one, only the Secrets change.
+    // The first round also adds a member, which must be cloned. In the second, only the Secrets change.
     for (name, host) in [("db.example.test", "db.example.test"), ("*.other.test", "db.other.test")] {
         let authority = pki::Authority::create(host, Timestamp::now())?;
         let issued = authority.issue(&pki::Leaf::server(vec![name.to_owned()]), Timestamp::now())?;

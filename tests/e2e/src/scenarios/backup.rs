@@ -109,8 +109,7 @@ async fn restore(world: &E2eWorld, original: &Cluster, name: &str, target: Value
     Ok(copy)
 }
 
-/// Applies the manifest of a restored cluster without waiting. `options` are merged into its
-/// `bootstrap.restore`.
+/// Applies the manifest of a restored cluster without waiting. `options` go into its `bootstrap.restore`.
 async fn begin_restore(
     world: &E2eWorld,
     original: &Cluster,

@@ -1,5 +1,4 @@
-//! The basics: a cluster forms, clients reach it, each member has its host name, and a standby returns with
-//! its data.
+//! A cluster forms, clients reach it, each member has its host name, and a standby returns with its data.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +13,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Fails if `pg_hba.conf` lacks a role, `pgread` lists the primary, or a pod is labelled before it has that
-/// role.
+/// Fails if `pg_hba.conf` lacks a user, `pgread` lists the primary, or a pod gets its label `role` too early.
 pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

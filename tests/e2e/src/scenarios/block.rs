@@ -23,8 +23,8 @@ const STALL_DURATION: Duration = Duration::from_secs(20);
 
 /// Deletes the pods of both standbys while no node accepts pods, so that the new ones have to wait.
 ///
-/// Fails if the primary drops its last standbys under `block` or refuses readers while it waits, an
-/// acknowledged write is lost, or the condition does not report the missing quorum.
+/// Fails if the primary removes its last standbys from the electorate or refuses readers while it waits. Also
+/// fails if an acknowledged write is lost, or `QuorumAvailable` does not report the missing quorum.
 pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("block").await?;
     let change = json!({"spec": {"durability": {"acks": 1, "whenShort": "block"}}});

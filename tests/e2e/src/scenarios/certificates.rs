@@ -19,8 +19,7 @@ use crate::scenarios::failover::{self, start_bystander};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// Clients have two minutes to read the new authority from their Secret, so the replacement is slow on
-/// purpose.
+/// The replacement is slow on purpose: clients get two minutes to read the new authority from their Secret.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Requests a new authority by the annotation. A failover afterwards shows that the members trust each other.

@@ -49,8 +49,8 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Checks a cluster without an operator, then with one for its namespace only. Returns a cluster in another
-/// namespace, which that operator must ignore.
+/// Checks the cluster without an operator, then with an operator that watches only the cluster's namespace.
+/// Returns a second cluster in another namespace, which that operator must ignore.
 async fn check_without_operator(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -61,8 +61,7 @@ pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Durat
     client.finish(world, cluster).await
 }
 
-/// This scenario fails if the pod template uses the operator's own image instead of the pinned agent image
-/// (K12).
+/// Fails if the pod template uses the operator's own image instead of the pinned agent image (K12).
 pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

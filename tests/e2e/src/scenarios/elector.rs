@@ -22,7 +22,7 @@ use crate::world::{E2eWorld, kib_to_mib, now};
 
 /// The TTL of the example.
 const TTL: Duration = Duration::from_secs(10);
-/// A leader must stop claiming after this time without a renewal.
+/// A leader must stop claiming to lead after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);
 /// Target for a new leader when the old one released its lease, as in a rolling update.
 const RELEASE_TARGET: Duration = Duration::from_secs(1);
@@ -186,7 +186,7 @@ async fn apply_example(world: &E2eWorld, namespace: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until three pods name the same leader, which is one of them and not the old one.
+/// Waits until three pods name the same leader. The leader must be one of them, and must not be `gone`.
 async fn wait_for_leader(log: &ElectorLog, gone: Option<&str>) -> Result<String> {
     wait::until("three pods name one leader", TIMEOUT, async || {
         let pods = log.running_pod_names().await?;

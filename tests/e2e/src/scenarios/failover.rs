@@ -23,8 +23,8 @@ impl Fault {
     /// The target for the longest gap.
     fn target(self) -> Duration {
         match self {
-            // The standbys wait for a silent member before they elect, and a stopped postmaster gets the 3 s
-            // of `failover.fence` to resume.
+            // These gaps are longer: the standbys wait for a silent primary before they elect, and a stopped
+            // postmaster has 3 s (`failover.fence`) to resume.
             Self::AgentFrozen | Self::PostmasterFrozen | Self::PodFrozen => Duration::from_secs(6),
             _ if self.affects_whole_node() => Duration::from_secs(6),
             _ => Duration::from_secs(3),
@@ -62,9 +62,9 @@ pub(crate) async fn run_fault_on(
 /// Kills the container of the current primary three times in a row, without waiting for the previous victim
 /// to recover. Then kills the last victim twice more, each time as soon as it is ready (K8).
 ///
-/// The kubelet's restart back-off is then 10 s and 20 s, and any further exit would soon raise it to minutes.
-/// So the scenario checks that it caused every restart itself. It fails if the supervisor exits with
-/// PostgreSQL, a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
+/// The kubelet's restart back-off is then 10 s and 20 s, and further exits would soon raise it to minutes. So
+/// the container must restart only when the scenario kills it. Fails if the supervisor exits with PostgreSQL,
+/// a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
 pub(crate) async fn kill_container_repeatedly(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -144,9 +144,8 @@ pub(crate) async fn cut_off(world: &E2eWorld, fault: Fault) -> Result<()> {
     Box::pin(cut_off_with_session(world, &cluster, fault)).await
 }
 
-/// Cuts off the primary from the other nodes, but not from the API server. The cluster has a long
-/// `shrinkAfter`, because otherwise the primary could remove the standbys from the electorate and correctly
-/// continue alone.
+/// Cuts off the primary from the other nodes, but not from the API server. `shrinkAfter` is long, because
+/// otherwise the primary could rightly remove the standbys from the electorate and continue alone.
 pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("peers").await?;
     let change = json!({"spec": {"failover": {"shrinkAfter": "5m"}}});
@@ -157,8 +156,8 @@ pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
 
 /// Cuts off the primary while a client on its node keeps a connection to it.
 ///
-/// Fails if the primary keeps acknowledging alone or shrinks its electorate without the record, or if
-/// standbys consider it healthy because they still hear it or because it still writes to the API server.
+/// Fails if the primary keeps acknowledging alone, or shrinks its electorate without writing the record. Also
+/// fails if standbys consider it healthy because it still reaches them or the API server.
 async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let primary = before.leader_pod()?.clone();
@@ -194,8 +193,8 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     Ok(())
 }
 
-/// Waits until a later epoch is open, so that the next check cannot count writes from before the fault took
-/// effect. Prints how long that took. Any additional gap is due to the route or the clients.
+/// Waits until a later epoch is open for writes, so that the next check cannot count writes from before the
+/// fault took effect. Prints how long that took. The rest of a write gap is due to the route or the clients.
 pub(crate) async fn wait_for_next_epoch(
     world: &E2eWorld,
     cluster: &Cluster,
@@ -210,7 +209,7 @@ pub(crate) async fn wait_for_next_epoch(
     Ok(())
 }
 
-/// Starts a client on another node than the primary, so that the fault does not affect it.
+/// Starts a client on a node other than the primary's, so that faults of the primary do not hit the client.
 pub(crate) async fn start_bystander(
     world: &E2eWorld,
     cluster: &Cluster,

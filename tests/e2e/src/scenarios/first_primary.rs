@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::world::E2eWorld;
 
-/// A case consists of the cluster's name, the mistake in its spec, the condition that reports it, words of
-/// the message, and the correction.
+/// The cluster's name, the mistake in its spec, the condition that reports the mistake, words of that
+/// condition's message, and the correction.
 type Case = (&'static str, Value, &'static str, &'static [&'static str], Value);
 
 fn cases() -> Vec<Case> {

@@ -24,8 +24,7 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// Timeout from the request to the promotion. If the leading operator was on a lost node, its Lease has to
-/// expire first.
+/// Timeout from the request to the promotion. The Lease of an operator on a lost node may have to expire.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the two nodes to start again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
@@ -35,8 +34,8 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
     // Remove the shared cluster, because its members would lose the same nodes.
     world.discard_shared().await?;
     let namespace = world.namespace("forced").await?;
-    // The primary must not remove the first lost standby from the electorate: the last member could then
-    // elect itself.
+    // `shrinkAfter` is long, so that the lost standby stays in the electorate. Otherwise the last member
+    // could elect itself.
     let change = json!({"spec": {"durability": {"acks": 1}, "failover": {"shrinkAfter": "5m"}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -116,9 +115,9 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Chooses the standby that keeps its node, and the one that is lost with the primary. The node that stays
-/// must have an operator, which passes the request to the members. There are two operators on two nodes, so
-/// one of them is on the node of a standby.
+/// Returns the standby that survives, and the standby that is lost with the primary. The surviving node needs
+/// an operator to pass the request to the members. The two operators run on different nodes, so at least one
+/// shares a node with a standby.
 async fn choose_survivor(world: &E2eWorld, seen: &ClusterSnapshot) -> Result<(MemberPod, MemberPod)> {
     let operators = ListParams::default().labels("app.kubernetes.io/name=matriarch-operator");
     let pods = Api::<Pod>::all(world.client.clone()).list(&operators).await?.items;
@@ -134,7 +133,6 @@ async fn choose_survivor(world: &E2eWorld, seen: &ClusterSnapshot) -> Result<(Me
     Ok((kept, lost))
 }
 
-/// Starts a client on the node of this member.
 async fn start_client_beside(world: &E2eWorld, cluster: &Cluster, member: &MemberPod) -> Result<ClientPod> {
     ClientPod::start(world, cluster, &ClientOptions { node: member.node.clone(), ..ClientOptions::default() })
         .await
@@ -147,7 +145,7 @@ fn data_loss(seen: &ClusterSnapshot) -> Option<LastDataLoss> {
     (u64::try_from(reported.epoch).ok() == Some(recorded.epoch.0)).then_some(reported)
 }
 
-/// Whether this is the same loss. `knownBytes` may change when the former primary returns.
+/// Whether `seen` still reports this loss. `knownBytes` may change when the former primary returns.
 fn is_same_loss(seen: &ClusterSnapshot, reported: &LastDataLoss) -> bool {
     data_loss(seen).is_some_and(|now| LastDataLoss { known_bytes: reported.known_bytes, ..now } == *reported)
 }

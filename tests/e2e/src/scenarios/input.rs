@@ -12,7 +12,7 @@ use crate::world::E2eWorld;
 /// A merge patch, and words that the refusal must contain.
 type Case = (Value, &'static [&'static str]);
 
-/// Returns patches for the smallest spec that must be refused at creation.
+/// Returns patches that make the smallest spec invalid at creation.
 fn bad_specs() -> Vec<Case> {
     vec![
         (json!({"storage": null}), &["spec.storage", "Required"]),
@@ -94,8 +94,7 @@ fn within_spec((spec, words): Case) -> Case {
     (json!({"spec": spec}), words)
 }
 
-/// Returns patches for the spec that must be refused for an existing cluster of three members with the
-/// default version.
+/// Returns spec patches that must be refused for an existing three-member cluster of the default version.
 fn bad_spec_changes() -> Vec<Case> {
     vec![
         (json!({"storage": {"size": "300Mi"}}), &["storage.size: volumes cannot shrink; write", "or more"]),
@@ -127,8 +126,8 @@ pub(crate) async fn refused(world: &E2eWorld) -> Result<()> {
     for (change, pieces) in at_creation() {
         let mut manifest = minimal.clone();
         merge(&mut manifest, &change);
-        // Validate strictly like kubectl, so that unknown fields are errors. This needs server-side apply
-        // here.
+        // Validate strictly like kubectl, so that unknown fields are errors. `PostParams` has no such option,
+        // so use server-side apply.
         let name = manifest["metadata"]["name"].as_str().unwrap_or("bad").to_owned();
         let strict = PatchParams {
             dry_run: true,

@@ -60,8 +60,7 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Stops a cluster under load while its third member leads, and starts it with one member and then with
-/// three.
+/// Stops a cluster under load while its third member leads, then starts it with one member and with three.
 pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result<()> {
     let namespace = world.namespace("stop").await?;
     let change =
@@ -92,7 +91,7 @@ async fn request_instances(world: &E2eWorld, cluster: &Cluster, instances: usize
     scaled.map(drop).context("scale the cluster")
 }
 
-/// Scales the cluster like `kubectl scale`, and waits until everything names the same primary.
+/// Scales the cluster like `kubectl scale`, and waits until it is whole with one primary.
 async fn scale(world: &E2eWorld, cluster: &Cluster, client: &ClientPod, instances: usize) -> Result<()> {
     let since = now();
     let start = Instant::now();
@@ -153,11 +152,11 @@ fn priority(pod: &str, value: &Value) -> Value {
 
 /// Checks at every change that `pgwrite` points only to the address of a running pod with the same UID (K3).
 ///
-/// A pod that was deleted by force is an exception: its object is gone at once, but its processes may run on
-/// for seconds. `pgwrite` points to it until its agent, its successor or the operator removes the address.
+/// A pod that was deleted by force is an exception: its object is gone at once, but its processes may run for
+/// seconds. The address stays in `pgwrite` until the old agent, the new agent or the operator removes it.
 ///
-/// This scenario fails if a stopping leader leaves its address in the EndpointSlice. The member returns
-/// before the operator would empty the slice, so `tests/operator` covers that case.
+/// This scenario fails if a stopping leader leaves its address in the EndpointSlice. The operator's own
+/// cleanup of the slice is tested in `tests/operator`, because here the member returns before it happens.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});

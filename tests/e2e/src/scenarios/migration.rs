@@ -27,9 +27,8 @@ const RUN_OLD_SERVER: &str =
 exec postgres -D /data/old -c listen_addresses=127.0.0.1 -c unix_socket_directories=/data";
 const LOAD_SOURCE: &str = "until pg_isready --quiet --host=127.0.0.1; do sleep 0.2; done
 PGOPTIONS='-c client_min_messages=error' psql -Xqv ON_ERROR_STOP=1 -f /source/source.sql \"$OLD\" > /dev/null";
-/// Compares the dumps of both servers. It leaves out comments, which contain the server versions, and psql
-/// commands, which contain a random key. It also removes the table name that PostgreSQL 15 writes before a
-/// view's column.
+/// Compares the dumps of both servers. Ignores comments (they contain the server version), psql commands
+/// (they contain a random key), and the table name that PostgreSQL 15 writes before a view's column.
 const COMPARE_DUMPS: &str =
     "dump() { pg_dump --create --no-tablespaces \"$1 dbname=shop\" | grep -v -e '^--' -e '^\\\\'; }
 content() { dump \"$1\" | sed 's/(articles[.]state/(state/'; }

@@ -74,8 +74,8 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if the primary stops when its lease expires although all peers confirm it, a failover happens before
-/// the lease expires, or a loss is not reported. Also fails if a switchover loses data or waits for an
+/// Fails if the primary stops on lease expiry although all peers confirm it as leader, a failover happens
+/// before the lease expires, or a loss is not reported. Also fails if a switchover loses data or waits for an
 /// electorate, which this mode does not have.
 pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
@@ -153,8 +153,8 @@ pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if a setting exists in only one major, a tool of another major runs, or a rewind trusts 15's control
-/// file.
+/// Fails if the agent uses a setting that only some major versions have, runs a tool of another major
+/// version, or trusts the control file of PostgreSQL 15 in a rewind.
 pub(crate) async fn majors(world: &E2eWorld) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;

@@ -14,8 +14,8 @@ use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, report_duration};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Deletes a namespace under an operator for all namespaces, and one under an operator whose Role is deleted
-/// with it.
+/// Deletes a namespace with a cluster twice. First the operator watches all namespaces. Then it watches only
+/// that namespace, so its Role is deleted too.
 pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     form_and_delete(world, &world.namespace("deleted").await?).await?;
     let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("deleted").await?);
@@ -25,8 +25,7 @@ pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     outcome
 }
 
-/// Installs a second release as a dry run. Helm would refuse it if its cluster-wide objects had the same
-/// names as those of the first.
+/// Installs a second release as a dry run. Helm refuses it if names of cluster-wide objects collide.
 async fn install_second(world: &E2eWorld) -> Result<()> {
     let chart = world.tree.join("charts/matriarch-operator").display().to_string();
     let values = "--set=matriarch-crds.enabled=false,watchNamespaces={default}";
@@ -48,8 +47,7 @@ async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
     report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL_TIMEOUT)
 }
 
-/// Reports how long the last of 40 new clusters waits for its first status, and for its condition
-/// `SpecValid`.
+/// Reports how long the last of 40 new clusters waits for its first status and for `SpecValid`.
 pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     const CLUSTERS: usize = 40;
     let namespace = world.namespace("many").await?;

@@ -29,8 +29,8 @@ use crate::world::{E2eWorld, now};
 /// How long the scenario waits for a change that must not happen.
 const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
-/// Fails if the operator does not watch a kind, only a failover recreates an EndpointSlice, or a CA or
-/// password is replaced while members still use it.
+/// Fails if the operator does not watch some kind of object, an EndpointSlice stays missing until a failover,
+/// or a CA or password is replaced while members still use it.
 pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     client.report_gap(world, "gap while all of them were deleted", since, Duration::from_secs(32)).await?;
     client.finish(world, &cluster).await?;
 
-    // The old password is gone: new clients log in with the one in the new Secret.
+    // Deleting this Secret loses the password, so new clients must log in with the newly generated one.
     delete_and_wait::<Secret>(world, &cluster, &names::app_secret(name)).await?;
     let client = start_bystander(world, &cluster, &after).await?;
 

@@ -1,5 +1,4 @@
-//! Checks the limits of what members retain for each other: WAL for a removed member, and dead rows for
-//! queries on standbys.
+//! Members must not keep WAL for a removed member, or dead rows for standby queries, forever.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -21,8 +20,7 @@ const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
 /// Removes a member, and adds it again after the leader has removed the WAL that it needs. The member must be
 /// cloned, and must not be ready before it has the new rows.
 ///
-/// This scenario fails if readiness only checks that PostgreSQL answers, or a standby keeps asking for
-/// removed WAL.
+/// Fails if readiness only checks that PostgreSQL answers, or a standby keeps asking for removed WAL.
 pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});
@@ -53,8 +51,7 @@ pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// This scenario fails if slots on a former leader keep an old `xmin`, which its feedback passes to the new
-/// leader.
+/// Fails if a former leader's slots keep an old `xmin`, which `hot_standby_feedback` sends to the new one.
 pub(crate) async fn vacuum_after_switchover(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("vacuum").await?;
     let change = json!({"spec": {"postgres": {"parameters": {"hot_standby_feedback": "on"}}}});

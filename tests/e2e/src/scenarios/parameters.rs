@@ -45,8 +45,8 @@ pub(crate) async fn changed(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Waits until all members have the value. Fails when a standby had a lower value than the primary at that
-/// time (P19).
+/// Waits until all members have this `max_connections`. Fails if meanwhile a standby had a lower value than
+/// the primary, which would pause the standby's replay (P19).
 async fn watch_restart_order(world: &E2eWorld, cluster: &Cluster, value: &str) -> Result<String> {
     let mut steps: Vec<String> = Vec::new();
     let mut violations: Vec<String> = Vec::new();
@@ -98,7 +98,6 @@ async fn wait_for_value(world: &E2eWorld, cluster: &Cluster, parameter: &str, va
     .await
 }
 
-/// Reads a parameter from the PostgreSQL of a member.
 pub(crate) async fn show_parameter(
     world: &E2eWorld,
     cluster: &Cluster,

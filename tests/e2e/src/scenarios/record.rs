@@ -1,8 +1,7 @@
 //! The Lease with the record is deleted: writes continue, and the record is restored.
 //!
 //! These scenarios fail if the restored record lacks a member, a new record replaces the old one, or the
-//! primary steps down. They also fail if members treat the output of the agent's `record` command as tampered
-//! with.
+//! primary steps down. They also fail if members reject the Lease that the agent's `record` command prints.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +20,8 @@ use crate::scenarios::{control, failover};
 use crate::snapshot::ClusterSnapshot;
 use crate::world::{E2eWorld, now};
 
-/// How long the record stays deleted while the operator is down. This is long enough for the members to
-/// notice the loss, and none of them may restore the record.
+/// How long the record stays deleted while the operator is down. The members notice the loss within this
+/// time, but must not restore the record themselves.
 const DELETED_DURATION: Duration = Duration::from_secs(8);
 /// Writes must not be affected, so a longer gap is an error.
 const MAX_GAP: Duration = Duration::from_secs(5);

@@ -1,7 +1,6 @@
 //! A member whose node is gone for good is cloned again on another node (K14).
 //!
-//! Fails if a claim pins the pod to the lost node forever, or a volume is given up while its node may still
-//! return.
+//! Fails if a claim pins the pod to the lost node forever, or a volume is given up while its node may return.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -17,8 +16,7 @@ use crate::scenarios::failover::start_bystander;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// Cuts the power of the node of a standby: its volume must stay. Then deletes the Node object: the member
-/// moves.
+/// Powers off a standby's node: the volume must stay. Then deletes the Node object: the member must move.
 pub(crate) async fn node_gone(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -1,6 +1,6 @@
 //! Replays the decision logs of a real cluster's agents, and expects the same decisions.
 //!
-//! Fails if an agent's state depends on input that it does not log, or a view changes when it is serialised.
+//! Fails if an agent's state depends on input that it does not log, or serialization changes a logged input.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;

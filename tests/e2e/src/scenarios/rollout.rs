@@ -1,5 +1,5 @@
-//! Edits whose mistake shows only at run time: the roll-out stops at the first member and is reverted, and a
-//! condition reports that (K12).
+//! Edits that fail only at run time. The roll-out stops at the first member and is reverted, and a condition
+//! reports the failure (K12).
 //!
 //! Fails if the roll-out continues to the second member, the bad template stays in the StatefulSet, or
 //! recovery requires deleting a pod by hand.
@@ -78,7 +78,7 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
         |new: &MemberPod| new.uid != replica.uid && new.ready && new.image.as_deref() == Some(&image);
     let is_back = |seen: &ClusterSnapshot| seen.member(&replica.name).is_some_and(is_good);
     cluster.wait_until(world, "the new pod has the good image", HEAL_TIMEOUT, is_back).await?;
-    // While the roll-out is halted, all members must be there with the good image.
+    // While the roll-out is halted, all members must run the good image.
     let halted = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     ensure!(halted.members.iter().all(|member| member.image.as_deref() == Some(&image)), "{halted}");
 

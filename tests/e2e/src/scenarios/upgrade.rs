@@ -1,5 +1,4 @@
-//! Clusters of an earlier revision keep accepting writes while the operator and the members are upgraded and
-//! then downgraded again.
+//! Clusters of an earlier revision accept writes while operator and members are upgraded and downgraded.
 
 use std::path::{Path, PathBuf};
 
@@ -40,7 +39,7 @@ async fn change_versions(
     tree: &Path,
     namespace: &str,
 ) -> Result<()> {
-    // The first release knows neither digests nor PostgreSQL 19.
+    // The chart of the first release supports neither image digests nor PostgreSQL 19.
     let earlier = json!({"image": {"tag": "earlier", "digest": null}, "postgresImages": {"19": null}});
     release.install(world, tree, &earlier).await?;
     let mut running = Vec::new();
@@ -89,8 +88,7 @@ async fn change_versions(
     Ok(())
 }
 
-/// Changes a parameter and waits for its effect, which shows that the current operator and agents work
-/// together.
+/// Changes a parameter and waits for its effect, which shows that operator and agents work together.
 async fn set_work_mem(world: &E2eWorld, cluster: &Cluster, value: &str) -> Result<()> {
     cluster.set_parameter(world, "work_mem", value).await?;
     let is_set = async || {

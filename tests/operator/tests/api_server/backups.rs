@@ -1,5 +1,4 @@
-//! Each backup that the leader reports gets a PostgresBackup, and creating a PostgresBackup requests a
-//! backup.
+//! Each backup that the leader reports gets a PostgresBackup, and a user's PostgresBackup requests a backup.
 //!
 //! Fails if the operator may not create PostgresBackups, or if the admission policy lets it request backups.
 

@@ -1,8 +1,8 @@
 //! Before there is data, every field may be corrected, and pods, claims and the members' settings follow.
 //! Once there is data, the same edits are refused.
 //!
-//! Fails if a transition rule applies too early, a pinned version or image stays, a pod must be ready before
-//! it is replaced, or a claim is not recreated.
+//! Fails if the CRD forbids a change too early, a pinned version or image stays, the operator waits for a pod
+//! to be ready before replacing it, or a claim is not recreated.
 
 use api::names;
 use api::settings::MemberSettings;

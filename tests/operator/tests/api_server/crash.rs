@@ -16,10 +16,10 @@ use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-/// No action needs this many writes.
+/// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// Without `--all`, only one in this many writes is a crash point. The choice varies between runs.
+/// Without `MATRIARCH_EVERY_STEP`, only one in this many writes is a crash point. The choice varies by run.
 const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);
@@ -88,8 +88,8 @@ async fn wait_until_all_gone(world: &OperatorWorld) {
     .await;
 }
 
-/// Crashes the operator after `writes` writes. Returns the final state and, if no crash happened, all its
-/// writes.
+/// Crashes the operator after `writes` writes. Returns the final state, and the operator's writes if it
+/// finished without reaching the crash.
 async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
     let world = OperatorWorld::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");

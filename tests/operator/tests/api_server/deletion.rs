@@ -1,8 +1,7 @@
 //! Deletion is ordered: pods stop first, while the objects that they need still exist. Retained objects stay
 //! and are adopted again, and objects of other owners are not deleted (K15).
 //!
-//! Fails if a Secret or the record is deleted before the last pod is gone, or if a retained object has an
-//! owner.
+//! Fails if a Secret or the record is deleted before the last pod is gone, or a retained object has an owner.
 
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ async fn is_alive(world: &OperatorWorld, kind: &world::ResourceKind, name: &str)
     world.get(kind, name).await.is_some_and(|there| there["metadata"]["deletionTimestamp"].is_null())
 }
 
-/// Asserts that the objects exist that members need for a clean stop.
+/// Asserts that the members still have every object that they need for a clean stop.
 async fn assert_needed_objects_exist(world: &OperatorWorld) {
     for (kind, name) in [
         (world::LEASE, names::lease("pg")),

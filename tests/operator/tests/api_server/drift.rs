@@ -21,8 +21,8 @@ const QUIET_MS: u64 = 400;
 const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
 /// How long an old pod takes to stop. By then the StatefulSet controller backs off for ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
-/// The new pod must exist within this time, because the operator requeues every five seconds and triggers a
-/// retry.
+/// The new pod must exist within this time. While a pod is missing, the operator requeues every five seconds
+/// and makes the StatefulSet controller retry.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(6);
 
 async fn cluster_at_rest(name: &str) -> (OperatorWorld, TestOperator, FakeAgents) {
@@ -138,8 +138,8 @@ async fn a_selector_on_the_write_or_read_service_is_removed() {
     for service in [names::write_service("pg"), names::read_service("pg")] {
         let selector = json!({"spec": {"selector": {"matriarch.dev/cluster": "pg"}}});
         world.merge(&world::SERVICE, &service, &selector).await;
-        // Kubernetes creates its own slice for the selector. The operator may have deleted it before this
-        // check.
+        // Kubernetes creates its own slice for the selector, and the operator must delete that slice. It may
+        // be gone before this check.
         wait_until_restored(&world, &operator, &before, &format!("{service} got a selector")).await;
         let only_our_slice = async || {
             let slices = world.dynamic(&world::SLICE);
@@ -217,8 +217,8 @@ async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if the operator does not patch the StatefulSet while a pod is missing, which makes the StatefulSet
-/// controller retry at once (decision 25).
+/// While a pod is missing, the operator must patch the StatefulSet, so that the StatefulSet controller
+/// retries at once (decision 25).
 #[tokio::test]
 async fn a_pod_is_recreated_soon_after_its_predecessor_stopped_slowly() {
     let (world, _operator, _agents) = cluster_at_rest("slow-stop").await;

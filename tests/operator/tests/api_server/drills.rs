@@ -1,8 +1,6 @@
-//! A restore drill creates and deletes its temporary cluster across operator restarts, and touches no foreign
-//! object.
+//! A restore drill creates and deletes its temporary cluster across operator restarts, and nothing else.
 //!
-//! Fails if the operator may not create or delete PostgresClusters, or if the admission policy lets it delete
-//! any one.
+//! Fails if the operator may not create or delete the drill's PostgresCluster, or may delete a user's.
 
 use api::conditions::{reasons, types};
 use api::{PostgresCluster, RestoreDrillStatus};

@@ -1,5 +1,4 @@
-//! Starting points that many tests share: a namespace with an operator, fake agents and a healthy cluster
-//! `pg`.
+//! Shared starting points: a namespace with an operator, fake agents and a healthy cluster `pg`.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Tests the operator against a real control plane without nodes: etcd, kube-apiserver and
-//! kube-controller-manager.
+//! Tests the operator against etcd, kube-apiserver and kube-controller-manager, without nodes.
 //!
 //! `cargo xtask test operator` starts the control plane and puts the path of its kubeconfig into
 //! `MATRIARCH_API_SERVER_KUBECONFIG`. Without that variable every test fails. Each test has its own namespace

@@ -1,8 +1,6 @@
-//! Checks the objects that the operator creates for the smallest manifest, and for each manifest in
-//! `examples/`.
+//! Checks the objects that the operator creates for the smallest manifest and for each one in `examples/`.
 //!
-//! Fails if an owner reference is missing, the write or read Service has a selector, or a Role lacks
-//! `resourceNames`.
+//! Fails if an owner reference is missing, `pgwrite` or `pgread` has a selector, or a Role is too broad.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,8 +83,7 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
     (write, spec.read.name.clone().unwrap_or_else(|| names::read_service(&name)))
 }
 
-/// The write and read Services have no selector, and the operator's EndpointSlices use their port name (K1,
-/// K2).
+/// The write and read Services have no selector, and their EndpointSlices have the same port name (K1, K2).
 async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &str) {
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
@@ -177,8 +174,7 @@ async fn assert_rights(world: &OperatorWorld, cluster: &PostgresCluster, write: 
     assert_eq!(named["endpointslices"], set(slices.as_flattened()));
 }
 
-/// Asserts the StatefulSet's update and retention policies, and the security settings of its pods (K9, K12,
-/// K13).
+/// Asserts the StatefulSet's update and retention policies, and its pods' security settings (K9, K12, K13).
 async fn assert_stateful_set(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     let set: StatefulSet = world.api().get(&names::stateful_set(&name)).await.unwrap();
@@ -269,11 +265,10 @@ async fn every_example_has_its_objects() {
     }
 }
 
-/// Argo CD tracks objects by the label `app.kubernetes.io/instance`, and an application often has the same
-/// name as its database.
+/// Argo CD tracks objects by the label `app.kubernetes.io/instance`. An Argo CD application often has the
+/// same name as its database, so Argo CD would take the database's objects for its own and prune them.
 ///
-/// Fails if a claim, a Secret with a password or the record's Lease lacks the annotations that prevent
-/// pruning.
+/// Fails if a claim, a Secret with a password or the record's Lease lacks the annotations against pruning.
 #[tokio::test]
 async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
     let (world, _operator, _agents) = healthy_cluster("gitops", spec_with_instances(2)).await;

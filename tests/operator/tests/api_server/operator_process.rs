@@ -1,8 +1,7 @@
-//! Runs an operator inside the test process. It has its own Tokio runtime, so that killing it stops all its
-//! tasks.
+//! Runs an operator inside the test process, on its own Tokio runtime, so that a kill stops all its tasks.
 //!
-//! It uses the operator's real watches, reconciliation and error policy. Only leader election is left out,
-//! which [`crate::election`] tests with real processes.
+//! It uses the real watches, reconciliation and error policy. Only leader election is left out;
+//! [`crate::election`] tests that with real processes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,8 +46,7 @@ impl TestOperator {
         Self::start_with(world, defaults(), None).await
     }
 
-    /// Starts an operator with these defaults. If `writes` is set, the operator crashes after that many
-    /// writes.
+    /// If `writes` is set, the operator crashes after that many writes.
     pub(crate) async fn start_with(world: &OperatorWorld, defaults: Defaults, writes: Option<usize>) -> Self {
         let config = operator_config().await;
         let traffic = Traffic::new(writes);
@@ -116,8 +114,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext>
     })
 }
 
-/// Returns API calls with the operator's rights that `traffic` records, for tests that call `reconcile`
-/// directly.
+/// Returns a client with the operator's rights, recorded by `traffic`, for tests that call `reconcile`.
 pub(crate) async fn recorded_calls(traffic: &Traffic) -> Calls {
     let config = for_calls(operator_config().await, CALL_TIMEOUT);
     Calls::new(ClientBuilder::try_from(config).unwrap().with_layer(traffic).build(), CALL_TIMEOUT)

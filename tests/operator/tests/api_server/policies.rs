@@ -60,7 +60,7 @@ impl DryRun {
     }
 }
 
-/// Waits until a policy refuses the request with the message `why`. The policy may not be in effect at first.
+/// Retries until a policy refuses the request with the message `why`, because policies take effect late.
 async fn assert_refused(user: &OperatorWorld, kind: &ResourceKind, request: DryRun, why: &str) {
     wait::until_within(Duration::from_secs(10), &format!("{request:?} is refused: {why}"), async || {
         match request.clone().send(user, kind).await {
@@ -187,7 +187,7 @@ async fn an_unrelated_account_named_like_a_member_is_not_restricted() {
         world.create_object(&world::ROLE_BINDING, binding).await;
     };
     grant("foo-member", "discovery.k8s.io", "endpointslices").await;
-    // This account has all rights, and a name like that of a cluster's members.
+    // This account has all rights in the namespace.
     grant("team-member", "*", "*").await;
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "shop", "uid": "u"});
     for name in ["foo-member", "team-member"] {
@@ -252,8 +252,7 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
     let account = json!({"spec": {"template": {"spec": {"serviceAccountName": "shop"}}}});
     assert_refused(&operator, &world::STATEFUL_SET, DryRun::Merge("pg", account), "no pods but members")
         .await;
-    // The operator may delete Endpoints of any origin, because they could misroute clients of our Services
-    // (K1).
+    // The operator may delete any Endpoints object, because one could misroute clients of our Services (K1).
     world.create_object(&ENDPOINTS, json!({"metadata": {"name": "by-hand"}})).await;
     assert_allowed(&operator, &ENDPOINTS, DryRun::Delete("by-hand")).await;
 }
@@ -297,7 +296,7 @@ async fn roles_and_databases_are_passed_on() {
         Box::pin(reconcile_resources(&context, &world.namespace, "pg", &from)).await.unwrap();
     };
     pass_on().await;
-    // Rotate the passwords, because updating a Secret differs from creating it.
+    // Rotate the passwords, so that the policies also see an update of a Secret and not only its creation.
     for place in [&world, &apart] {
         let rotate = json!({"metadata": {"annotations": {"matriarch.dev/rotate-password": "now"}}});
         let roles = place.api::<api::PostgresRole>();
@@ -309,8 +308,7 @@ async fn roles_and_databases_are_passed_on() {
         assert_eq!(login["metadata"]["annotations"]["matriarch.dev/rotate-password"], "now");
     }
     assert!(world.get(&world::SECRET, &names::databases_secret("pg")).await.is_some());
-    // Once their cluster is gone, the roles and the Secret that lists them for the leader are deleted at
-    // once.
+    // Once their cluster is gone, deleted PostgresRoles must not wait for a leader to drop them.
     for place in [&world, &apart] {
         place.api::<api::PostgresRole>().delete("shop", &DeleteParams::default()).await.unwrap();
     }

@@ -1,5 +1,5 @@
 //! An idle cluster causes no writes (L2). The test counts writes, including Events, at the operator's client.
-//! It uses a healthy cluster, one whose members do not start, and one whose spec is refused.
+//! It has three clusters: a healthy one, one whose members do not start, and one whose spec is refused.
 //!
 //! Fails if the status changes with each reconciliation, or if an unchanged object is applied again.
 

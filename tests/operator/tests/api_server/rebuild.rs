@@ -1,8 +1,7 @@
 //! The operator restores a deleted record once every member has reported its copy (§2).
 //!
 //! The test simulates members with listeners on loopback, at the pods' addresses and with the cluster's
-//! certificates. Fails if the record is restored without the answer of a member, or differs from the newest
-//! copy.
+//! certificates. Fails if the record is restored before all have answered, or differs from the newest copy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -29,8 +28,7 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(9);
 
 type Answers = Arc<Mutex<BTreeMap<String, Kept>>>;
 
-/// Starts a listener for each member that replies from `answers`, and writes its address into the pod's
-/// status.
+/// Starts a listener for each member that replies from `answers`, and gives the pod the listener's address.
 async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
     let secret = world.calls.get::<Secret>(&world.namespace, &names::peer_secret(cluster)).await.unwrap();
     let data = secret.unwrap().data.unwrap();

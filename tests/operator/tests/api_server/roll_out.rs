@@ -1,8 +1,8 @@
-//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). A
-//! cluster keeps its chosen defaults under a newer operator. Only the image of PostgreSQL follows the
-//! operator, when the maintenance windows allow it (K24).
+//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). When an
+//! operator with newer defaults takes over, a cluster keeps the defaults that it has. Only the PostgreSQL
+//! image is updated, when the maintenance windows allow it (K24).
 //!
-//! Fails if a halted roll-out keeps its template, or if the major version or the agent follows the operator.
+//! Fails if a halted roll-out keeps its template, or a newer operator alone changes major version or agent.
 
 use std::time::Duration;
 
@@ -85,8 +85,7 @@ async fn k12_a_bad_image_is_reverted_and_no_other_member_gets_it() {
     wait_until_all_run(&world, GOOD_IMAGE).await;
 }
 
-/// Fails if a pod that waits for a node counts as failed, or if the roll-out does not continue once the node
-/// exists.
+/// Fails if a pod that waits for a node counts as failed, or the roll-out does not continue on the new node.
 #[tokio::test]
 async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there() {
     let (world, _operator, _agents) = healthy_cluster("autoscaled", spec_with_instances(2)).await;
@@ -193,8 +192,7 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     .await;
 }
 
-/// Fails if the image stays pinned, or if the operator ignores the window or does not requeue for its
-/// opening.
+/// Fails if the image stays pinned, or the operator ignores the window or does not requeue for its opening.
 #[tokio::test]
 async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";

@@ -1,5 +1,5 @@
-//! The operator empties a slice whose pod is gone or has another address. It writes only the version that it
-//! has read, and touches no other slice (K3).
+//! The operator empties an EndpointSlice whose pod is gone or has another address. It overwrites only the
+//! `resourceVersion` that it has read, and touches no other slice (K3).
 //!
 //! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a
 //! correct slice, or does not pause during an election.
@@ -112,8 +112,7 @@ async fn k3_a_new_leader_s_slice_survives_an_operator_that_saw_the_old_one() {
         *method != http::Method::POST && path.ends_with("/endpointslices/pg-pgwrite-ipv4")
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // Let a new leader write the slice after the operator has decided to empty it, but before the operator's
-    // write arrives.
+    // Let a new leader write the slice just before the operator's write that would empty it.
     operator.traffic.before(which, move || async move {
         let cluster = agent.cluster("pg").await;
         let pod: Pod = agent.api().get("pg-1").await.unwrap();

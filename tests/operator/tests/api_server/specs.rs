@@ -154,8 +154,7 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if a replaced pod counts twice against the quota, or if a missing pod is reported without the
-/// reason.
+/// Fails if a replaced pod counts twice against the quota, or a missing pod is reported without the reason.
 #[tokio::test]
 async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_member() {
     let (world, _operator, _agents) = healthy_cluster("quota", spec_with_instances(1)).await;

@@ -92,8 +92,8 @@ async fn a_class_that_does_not_allow_growth_is_reported() {
     world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
     assert_eq!(world.pod_uids("pg").await, before);
-    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet is recreated. Before
-    // that, the operator replaces the StatefulSet once, since new members get the new size.
+    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet must be recreated.
+    // First wait until the operator has replaced the StatefulSet to give new members the new size.
     let set = wait::until("a claim template of the new size", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();

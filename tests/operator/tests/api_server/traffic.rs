@@ -1,5 +1,4 @@
-//! A layer between an operator and the API server that logs writes, and can crash or delay the operator at a
-//! write.
+//! A layer between an operator and the API server that logs writes, delays them or crashes the operator.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -68,7 +67,7 @@ impl Traffic {
         *self.crashed.borrow()
     }
 
-    /// Delays the first write that matches `which` until `act` has run.
+    /// Delays the first write that matches `filter` until `act` has run.
     pub(crate) fn before<F>(
         &self,
         filter: impl Fn(&Method, &str) -> bool + Send + 'static,

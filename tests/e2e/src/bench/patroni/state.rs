@@ -114,8 +114,7 @@ impl PatroniState {
     }
 
     /// Describes why the cluster is not whole, or returns `None`. In a whole cluster the Service points to
-    /// the primary, all members are ready, and all standbys are synchronous and stream on the primary's
-    /// timeline.
+    /// the primary, all members are ready, and all standbys stream synchronously on the primary's timeline.
     pub(super) fn deficiency(&self, member_count: usize, route: &[String]) -> Option<String> {
         let Some(primary) = self.primary() else { return Some("nobody holds the lock".to_owned()) };
         if !primary.is_primary() {

@@ -1,5 +1,4 @@
-//! Backups and clones put no load on the leader: a backup reads a standby, and new members are cloned from
-//! it.
+//! Backups and clones spare the leader: a backup reads a standby, and new members are cloned from the backup.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -24,7 +23,7 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     let backup = request_backup(world, &cluster, "of-standby").await?;
     ensure!(backup.standby.is_some(), "the leader's files were read: {backup:?}");
 
-    // After this, the backup is on an earlier timeline than the leader.
+    // Fail over, so that the backup is on an earlier timeline than the leader.
     run_fault_on(world, &cluster, Fault::Delete, 2).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
     archive_all(world, &cluster).await?;
@@ -32,8 +31,7 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     expect_rows(world, &copy, "1,2").await?;
     add_member_from_backup(world, &cluster, 2).await?;
 
-    // Damage a page on the leader. pg_basebackup fails on its checksum, so the next member must come from the
-    // backup.
+    // Damage a page on the leader. pg_basebackup then fails, so the next member must come from the backup.
     change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
     sql(world, &cluster, "CHECKPOINT").await?;
     let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;

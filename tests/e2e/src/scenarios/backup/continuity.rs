@@ -29,7 +29,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     ensure!(wait_for_backup(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
 
-    // The leader alone writes and archives a row, and is then lost with its volume.
+    // The leader writes and archives a row without its standby, and is then lost with its volume.
     create(1).await?.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
     let abandoned = request_backup(world, &cluster, "abandoned").await?;
@@ -53,8 +53,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     wait_for_backup(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
 
-    // This restore follows the lost leader's timeline. It must skip the backups made after the forced
-    // promotion.
+    // This restore follows the lost leader's timeline, so it must skip backups from after the promotion.
     expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
         .await?;
     let named =

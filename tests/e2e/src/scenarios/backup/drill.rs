@@ -32,8 +32,8 @@ pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&cluster.namespace).await
 }
 
-/// Schedules a drill with these checks. Waits until its condition has `status` and its cluster and volume are
-/// gone.
+/// Schedules a drill with these checks. Waits until `RestoreDrillPassed` has this `status`, and the drill's
+/// cluster and volume are gone.
 async fn drill(world: &E2eWorld, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let wanted = json!({"cron": "* * * * *", "sql": checks});

@@ -17,7 +17,8 @@ use crate::world::E2eWorld;
 /// One row is written per [`INTERVAL`]. Each uses a WAL segment of 4 MiB, 800 MiB in total.
 const ROWS: u32 = 200;
 const INTERVAL: Duration = Duration::from_secs(3);
-/// A fifth of the volume for unarchived WAL, a tenth for the WAL between checkpoints, and some slack.
+/// The most WAL that a member may keep: a fifth of the volume for unarchived WAL, a tenth for the WAL between
+/// checkpoints, and some slack.
 const MOST_WAL_MIB: u32 = 400;
 
 pub(crate) async fn close_gap(world: &E2eWorld) -> Result<()> {

@@ -1,5 +1,4 @@
-//! Restores a cluster that has had failovers, once to a point in time under load and once to the end of the
-//! archive.
+//! Restores a cluster after several failovers: to a point in time under load, and to the end of the archive.
 //!
 //! Fails if a restore follows only the first timelines, a standby removes segments too early, or the last
 //! writes of a former primary reach the archive.
@@ -21,8 +20,7 @@ const SELECT_ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
 /// How long clients write before and after the restore target.
 const WRITE_DURATION: Duration = Duration::from_secs(3);
 
-/// Causes three failovers, picks a restore target under load, then cuts off the primary while clients write
-/// to it.
+/// Causes three failovers, picks a restore target under load, then cuts off the primary during writes.
 pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
@@ -71,8 +69,7 @@ pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Cuts off the leader's node while a client on it keeps writing. Returns that client once the cluster has
-/// recovered.
+/// Cuts off the leader's node while a client on that node writes. Returns that client after the recovery.
 async fn cut_off_the_leader(world: &E2eWorld, cluster: &Cluster, client: &ClientPod) -> Result<ClientPod> {
     let seen = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     let leader = seen.leader_pod()?.clone();

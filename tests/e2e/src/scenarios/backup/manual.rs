@@ -59,7 +59,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     manual.run(&empty, "status.restored").await?;
     expect_rows(world, &copy, "1,2").await?;
 
-    // The other blocks are options of that manifest, which the API server checks in a dry run.
+    // The remaining blocks are variants of the restore manifest. Let the API server check them in a dry run.
     for block in manual.unread {
         let text =
             block.strip_prefix("yaml\n").with_context(|| format!("no step runs this block: {block}"))?;
@@ -103,7 +103,7 @@ impl ManualWalkthrough {
     /// Runs a block in this namespace, and returns what it has printed.
     async fn run(&mut self, namespace: &str, words: &str) -> Result<String> {
         let block = self.take_block(words)?;
-        // Pipe kubectl through grep, which fails on empty output. A wrong JSONPath prints nothing.
+        // A wrong JSONPath only prints nothing, so pipe kubectl through grep, which fails on empty output.
         let kubectl = format!(
             r#"kubectl() {{ timeout {} kubectl -n {namespace} "$@" | grep .; }}"#,
             RESTORE_TIMEOUT.as_secs()

@@ -35,8 +35,8 @@ pub(crate) async fn correct_mistakes(world: &E2eWorld) -> Result<()> {
         cluster.patch(world, &json!({"spec": {"backup": {"repositories": [repository]}}})).await?;
         expect_condition(world, &cluster, BACKUP_HEALTHY, "False", advice).await?;
     }
-    // Correct only the Secret, with a BOM and CRLF as in a file saved on Windows. The new prefix needs a
-    // first backup.
+    // Correct only the Secret, with a BOM and CRLF as in a file saved on Windows. The prefix stays `moved`,
+    // so the leader must take a first backup there.
     secret["AWS_SECRET_ACCESS_KEY"] = json!(format!("\u{feff}{}\r\n", store::CREDENTIALS[1].1));
     set_secret(world, &cluster.namespace, "wrong", &secret).await?;
     expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;

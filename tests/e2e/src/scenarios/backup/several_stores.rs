@@ -29,8 +29,7 @@ pub(crate) async fn use_three_stores(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-stores", 2).await?;
     let namespace = &cluster.namespace;
     let (mut azure, gcs) = tokio::try_join!(start_azure(world, namespace), start_gcs(world, namespace))?;
-    // Fail over first, so that the new timeline's history file is archived before the other repositories are
-    // added.
+    // Fail over first, so that the new timeline's history file is archived before Azure and GCS are added.
     let leader = cluster.leader(world).await?;
     cluster.delete_pod(world, &leader, None).await?;
     cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;

@@ -1,8 +1,7 @@
 //! `bench backup`: compares a backup with pgBackRest run by hand, and pgbench with and without archiving.
 //!
 //! Changes in the machine's speed must favor neither side. So the backups run in alternating order, and both
-//! pgbench runs happen at the same time. The two pods get equal CPU shares, and archiving counts toward its
-//! pod's share.
+//! pgbench runs happen at once. The two pods get equal CPU shares, and archiving uses its own pod's share.
 
 use std::time::{Duration, Instant};
 
@@ -58,8 +57,8 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     let (archived, plain) = (form("archived", Some(backup())).await?, form("plain", None).await?);
     wait_for_backup(world, &archived).await?;
     archive_all(world, &archived).await?;
-    // The first backup made a checkpoint, after which PostgreSQL logs full pages. Make a checkpoint on both
-    // sides, so that they start alike.
+    // The first backup made a checkpoint on one side, and after a checkpoint PostgreSQL logs full pages. Make
+    // a checkpoint on both sides, so that they start alike.
     for cluster in [&archived, &plain] {
         sql(world, cluster, "CHECKPOINT").await?;
     }
@@ -124,7 +123,7 @@ async fn pgbench(world: &E2eWorld, cluster: &Cluster, seconds: u32) -> Result<f6
     rate.with_context(|| format!("pgbench reports no rate: {report}"))
 }
 
-/// Returns when the object says `Completed`, so the time includes the operator and the API server.
+/// Returns when the PostgresBackup is `Completed`, so the time includes the operator and the API server.
 async fn request_backup(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let (objects, name) =
         (world.api::<PostgresBackup>(&cluster.namespace), format!("full-{}", world.next_number()));

@@ -35,7 +35,6 @@ pub(super) fn s3() -> Value {
     })
 }
 
-/// Returns the node of the S3 server.
 pub(super) async fn node(world: &E2eWorld, namespace: &str) -> Result<String> {
     let pod = world.api::<Pod>(namespace).get(S3_SERVER).await.context("look for the store")?;
     pod.spec.and_then(|spec| spec.node_name).context("the store has no node")
@@ -61,8 +60,8 @@ pub(super) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
     start_server(world, namespace, S3_SERVER, CREDENTIALS.into_iter().collect(), container).await
 }
 
-/// Starts the image of this name, and waits until it listens on port 7070. Its Secret gets `secret` and a new
-/// certificate, and is mounted as `/tls`. Returns the certificate of the authority.
+/// Starts a pod with the image `name`, and waits until it listens on port 7070. The entries of `secret` and a
+/// new certificate go into a Secret that is mounted as `/tls`. Returns the certificate of the authority.
 pub(super) async fn start_server(
     world: &E2eWorld,
     namespace: &str,
@@ -107,8 +106,7 @@ pub(super) async fn start_server(
     }))?;
     let pods = world.api::<Pod>(namespace);
     let listens = async || {
-        // Create the pod within the retry loop, because a new namespace refuses pods until it has its
-        // ServiceAccount.
+        // Retry the creation too, because a new namespace refuses pods until it has its ServiceAccount.
         let pod = match pods.get_opt(name).await? {
             Some(pod) => pod,
             None => pods.create(&PostParams::default(), &pod).await?,

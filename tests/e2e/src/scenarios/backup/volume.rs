@@ -1,5 +1,4 @@
-//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when their cluster is
-//! deleted.
+//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when the cluster is deleted.
 
 use anyhow::Result;
 use api::conditions::types;

@@ -1,5 +1,4 @@
-//! The connection pool of every driver recovers by itself after the pod of the primary was deleted under
-//! load.
+//! Every driver's connection pool recovers by itself after the primary's pod is deleted under load.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,8 +65,7 @@ struct PoolResult<'a> {
     longest: &'a str,
 }
 
-/// Returns the pools that recovered, and whose number of acknowledged writes matches the rows in the
-/// database.
+/// Returns the pools that recovered and have as many rows in the database as acknowledged writes.
 fn recovered_pools(lines: &str) -> BTreeMap<&str, PoolResult<'_>> {
     let fields: Vec<Vec<_>> = lines.lines().map(|line| line.split('\t').collect()).collect();
     let counted = |pool: &str, acknowledged: &str| {
