@@ -1,12 +1,13 @@
 #!/bin/sh
-# Connects with every driver, as the driver's own documentation describes, and prints one line for each:
-# driver, way and outcome, separated by tabs. Its arguments are the ways to try:
-#   uri          an address from the mounted Secret, as it is
+# Connects with every driver as its documentation describes, and prints one tab-separated line for each:
+# driver, way, outcome. The arguments are the ways to connect:
+#   uri          the unchanged URI from the mounted Secret
 #   keys         separate settings from the mounted Secret, with verified certificates
-#   environment  nothing but the Secret's keys as environment variables
-#   pool         write through each driver's pool until the primary has changed; "first" marks a pool's first write. The lines have
-#                two more fields: acknowledged writes, and the longest time in milliseconds that one took with all its attempts.
-#                "counted" is how many are in the database
+#   environment  only the Secret's keys as environment variables
+#   pool         write through each driver's pool until the primary has changed. Prints for each pool:
+#                  NAME first ok         after each writer's first write
+#                  NAME pool ok N MS     N acknowledged writes; the slowest took MS ms, including retries
+#                  NAME counted N        N rows are in the database
 # SECRET is the directory where the Secret is mounted. NODE_EXTRA_CA_CERTS must name its ca.crt.
 set -eu
 : "${SECRET:=/app}"
@@ -54,7 +55,7 @@ for way in "$@"; do
     continue
   fi
   report_psql
-  # A program that ends early leaves its drivers out, which whoever reads the lines must notice.
+  # A program that exits early prints no line for its drivers, so the caller must check for missing lines.
   PYTHONPATH=$here/python/packages python3 "$here/python/drivers.py" "$way" || true
   node "$here/node/drivers.mjs" "$way" || true
   "$here/go/drivers" "$way" || true

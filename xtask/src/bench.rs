@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: prepares the rig and runs the benchmarks.
+//! `cargo xtask bench`: prepares the rig (a local Kubernetes cluster) and runs the benchmarks.
 
 mod overhead;
 mod scale;
@@ -37,7 +37,7 @@ enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Compares commits with agent and quorum to plain servers, and measures the resources of an idle agent.
+    /// Compares the commit rate of members and of plain servers, and measures the resources of an idle agent.
     Overhead(overhead::Arguments),
     /// Measures the operator's resources with 1, 20 and 200 clusters, and how soon an edit takes effect.
     #[command(disable_help_flag = true)]

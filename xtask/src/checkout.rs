@@ -5,9 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// Returns the root of the checkout. The path from cargo's environment is preferred to the one that was
-/// compiled in: two checkouts may share a target directory, and cargo does not rebuild when only the path
-/// differs.
+/// Returns the root of the checkout. Prefers `CARGO_MANIFEST_DIR` at run time to its value at compile time,
+/// because two checkouts that share a target directory also share one xtask binary.
 pub(crate) fn root() -> PathBuf {
     let now = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let package = now.filter(|it| it.ends_with("xtask")).unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
@@ -15,7 +14,7 @@ pub(crate) fn root() -> PathBuf {
 }
 
 /// Returns the path of this program. If a build has replaced the file, the kernel appends " (deleted)" to the
-/// path, and the new file is used instead.
+/// path. This function then returns the path of the new file.
 pub(crate) fn own_program() -> Result<PathBuf> {
     let named = std::env::current_exe().context("finding this program")?;
     let newer = named.to_str().and_then(|name| name.strip_suffix(" (deleted)")).map(PathBuf::from);

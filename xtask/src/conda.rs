@@ -12,7 +12,8 @@ use crate::command;
 
 const PACKAGED: [&str; 2] = ["1.33.4", "1.34.3"];
 
-/// Chooses a program by its own name or by its first argument, as the compiled `kube` does.
+/// A script that behaves like the compiled `kube` (see `golang`): it runs the Kubernetes program named by the
+/// link that it was called through, or else by its first argument.
 const KUBE: &str = r#"#!/bin/sh
 name=${0##*/}
 if [ "$name" = kube ]; then name=$1; shift; fi
@@ -23,8 +24,8 @@ pub(crate) fn has_kubernetes(version: &str) -> bool {
     PACKAGED.contains(&version) && command::is_installed("micromamba")
 }
 
-/// Installs this version and returns the path of its `kube` script. conda-forge lacks the rig's volume
-/// provisioner, so it is taken from `compiled`, the compiled `kube` of any other version.
+/// Installs this version and returns the path of its `kube` script. `compiled` is the compiled `kube` of any
+/// other version. It supplies the rig's volume provisioner, which conda-forge lacks.
 pub(crate) fn kubernetes(cache: &Cache, version: &str, compiled: &Path) -> Result<PathBuf> {
     let key = Key::new("conda 1").with(version).with(KUBE).with(compiled.as_os_str().as_encoded_bytes());
     let installed = cache.ensure("bin", "kube", &key, "", |directory| {

@@ -259,8 +259,7 @@ fn print_next_steps(target: &DeployTarget) {
     }
 }
 
-/// Calls `poll` until it returns a value. Its inner error describes the current state for the timeout
-/// message.
+/// Calls `poll` until it returns `Ok(Ok(_))`. `Ok(Err(_))` describes the state for the timeout message.
 fn until<T>(mut poll: impl FnMut() -> Result<std::result::Result<T, String>>) -> Result<T> {
     let started = Instant::now();
     loop {

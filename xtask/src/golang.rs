@@ -20,7 +20,6 @@ const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[
     ("ctr", "github.com/containerd/containerd/v2/cmd/ctr"),
 ];
 
-/// The paths of the built programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RigPrograms {
     /// One executable for all of Kubernetes, `kubectl` and the provisioner. Its first argument selects the
@@ -72,7 +71,7 @@ impl RigPrograms {
     }
 }
 
-/// Builds only Helm, which can render charts without a cluster.
+/// Builds Helm without the rig's other programs, for rendering charts without a cluster.
 pub(crate) fn helm(cache: &Cache) -> Result<PathBuf> {
     let files = module!("helm", "go.mod", "go.sum");
     let module = GoModule::new("helm", files, &[("helm", "helm.sh/helm/v4/cmd/helm")]);

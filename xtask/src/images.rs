@@ -34,8 +34,7 @@ pub(crate) const PAUSE: &str = "rig.test/pause:1";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     action: Option<ImagesCommand>,
-    /// Also put the archives into this directory. The images of our own programs come with a bill of
-    /// materials.
+    /// Also put the archives into this directory, with a bill of materials for each of our own images.
     #[arg(long)]
     out: Option<PathBuf>,
     /// The cargo profile with which the product is compiled.
@@ -56,7 +55,7 @@ enum Extra {
     Patroni,
     /// PostgreSQL with a wall clock that can be stepped.
     Clock,
-    /// A program forevery driver that the connection Secret must work with.
+    /// A program for every driver that the connection Secret must work with.
     Drivers,
     /// An S3 server for backups.
     S3,

@@ -1,7 +1,7 @@
 //! Checks before a release that the chart's images of PostgreSQL are the newest minor versions.
 //!
-//! Compares the tags in `values.yaml` with the versions of a package of PostgreSQL binaries on Maven Central,
-//! which may lag by days. A version that cannot be compared counts as unknown, never as current.
+//! Compares the tags in `values.yaml` with the PostgreSQL binaries published on Maven Central, which may lag
+//! by days. A version that cannot be compared counts as unknown, never as current.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,4 @@
-//! The rig: a real Kubernetes with several nodes on this machine, in network namespaces that cannot reach any
-//! other network.
+//! The rig: a real Kubernetes with several nodes on this machine, in isolated network namespaces.
 //!
 //! `up` builds missing programs and starts the rig, and `down` removes it completely. The other commands
 //! inspect it or inject faults. All its files are in `$MATRIARCH_CACHE/rig`.

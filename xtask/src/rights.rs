@@ -1,8 +1,7 @@
 //! Writes the tables of rights in `docs/security.md`: the rendered RBAC rules of the operator and of members,
 //! each with its reason.
 //!
-//! A rule without a reason is an error, and so is a reason without a rule, so every change of rights is
-//! explained.
+//! A rule without a reason is an error, and so is a reason without a rule. This keeps the page current.
 
 mod reasons;
 
@@ -26,7 +25,6 @@ pub(crate) struct Arguments {
     check: bool,
 }
 
-/// One rule of a Role.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RbacRule {
@@ -56,8 +54,7 @@ fn member_rules() -> Result<Vec<RbacRule>> {
     serde_json::from_str(&text).context("reading the members' Role")
 }
 
-/// The rules that the chart binds to the operator's ServiceAccount: the ClusterRole, and the Role for leader
-/// election.
+/// The rules that the chart binds to the operator: its ClusterRole, and the Role for leader election.
 fn operator_rules() -> Result<Vec<RbacRule>> {
     let helm = golang::helm(&Cache::open()?)?;
     let mut template = command::command(&helm, ["template", "matriarch-operator"]);

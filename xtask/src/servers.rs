@@ -26,7 +26,7 @@ const POSTGRES_UID: u32 = 999;
 /// The variable that tells the tests which servers to use: directories of programs, separated as in `PATH`.
 const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// Variables that name pgBackRest's directory and an S3 server, which the tests of backups need inside.
+/// The variables that tell the backup tests where pgBackRest's directory and the S3 server are.
 pub(crate) const PGBACKREST: &str = "MATRIARCH_PGBACKREST";
 pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 
@@ -57,7 +57,7 @@ pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<ServerRoot>> {
 }
 
 impl ServerRoot {
-    /// A command that runs its next argument inside this root file system.
+    /// A command that runs a program inside this root file system. The caller appends the program.
     pub(crate) fn runner(&self) -> Result<Command> {
         let mut runner = Command::new("unshare");
         runner.args(["--mount", "--pid", "--net", "--ipc", "--fork", "--kill-child=SIGKILL", "--"]);
@@ -66,8 +66,8 @@ impl ServerRoot {
     }
 }
 
-/// Makes pgBackRest and the S3 server available in the root file system. Returns their variables with the
-/// paths inside.
+/// Makes pgBackRest and the S3 server available in the root file system. Returns the environment variables
+/// that point to them there.
 fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {

@@ -1,4 +1,4 @@
-//! Checks the project rules that the compiler does not: allowed dependencies, file length and module comments.
+//! Checks the project rules that the compiler cannot: allowed dependencies, file length and module comments.
 //! Each rule returns all of its violations, so that one run shows everything.
 
 pub(crate) mod deny;
@@ -17,7 +17,7 @@ const MAX_LINES: usize = 600;
 const MAX_LINES_MAIN: usize = 40;
 
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
-/// The pure crates, each with the only crates that it may use outside of tests.
+/// The pure crates (no clock, randomness or I/O), each with the dependencies it may use outside of tests.
 const PURE: [(&str, &[&str]); 1] = [("crates/ha", &["serde", "serde_json", "thiserror"])];
 /// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [
@@ -167,7 +167,7 @@ fn empty_names(tree: &Path) -> Result<Vec<String>> {
                     && ["Manager", "Helper", "Utils", "helper", "helpers", "utils", "util"]
                         .into_iter()
                         .any(|empty| name.ends_with(empty))
-                    // This is Kubernetes' term for the owner of a field.
+                    // Allow Kubernetes' own term for the owner of a field.
                     && name != "FieldManager"
                     && !line.trim_start().starts_with("//")
                 {

@@ -21,8 +21,7 @@ impl ResultsFile {
         Ok(Self(opened.with_context(|| format!("open {}", file.display()))?))
     }
 
-    /// Uses standard input as the file. A program that runs in another root file system receives its file
-    /// that way.
+    /// Uses standard input as the file, for a benchmark that runs in another root file system.
     pub(crate) fn from_stdin() -> Result<Self> {
         let own = std::io::stdin().as_fd().try_clone_to_owned().context("there is no standard input")?;
         Ok(Self(File::from(own)))

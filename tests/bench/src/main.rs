@@ -1,4 +1,4 @@
-//! Benchmarks that need no rig with nodes. `cargo xtask bench` starts this program and passes it all paths.
+//! Benchmarks that need no Kubernetes nodes. `cargo xtask bench` starts this program and passes it all paths.
 //!
 //! Results are printed beside their targets, but a missed target is not an error.
 

@@ -1,17 +1,17 @@
 //! Measures an agent's overhead: compares the commit rate of two members with that of the same servers
 //! without agents.
 //!
-//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The bare pair runs
-//! on copies of their directories, with the same start command, configuration files, certificates and
-//! `synchronous_standby_names`. The benchmark checks that the effective settings are equal.
+//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The servers
+//! without agents, called the *bare pair*, run on copies of the members' directories, with the same start
+//! command, configuration files, certificates and `synchronous_standby_names`. The benchmark checks that the
+//! effective settings are equal.
 //!
-//! Both pairs run all the time. pgbench (`simple-update`, prepared) alternates between their primaries every
-//! two seconds, because the speed of a shared machine varies by more than an agent's overhead. The idle
-//! agents therefore also use resources during the bare pair's turn, so each repetition ends by measuring the
-//! memory and CPU time of every idle agent and supervisor.
+//! pgbench (`simple-update`, prepared) alternates between the two primaries every two seconds, because the
+//! speed of a shared machine varies by more than an agent's overhead. Both pairs run all the time, so the
+//! comparison hides what an idle agent costs. Each repetition therefore ends by measuring the memory and CPU
+//! time of every idle agent and supervisor.
 //!
-//! Targets: at least 97 % of the bare pair's commits; an agent uses at most 20 MiB and less than 1 % of a
-//! core.
+//! Targets: at least 97 % of the bare pair's commits; at most 20 MiB and under 1 % of a core per agent.
 
 mod bare;
 mod idle;
@@ -36,7 +36,7 @@ use repetition::{OverheadBench, OverheadResult};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum StorageKind {
-    /// On the host's disk, for which each commit waits.
+    /// On the host's disk. Each commit waits for the disk.
     Disk,
     /// In memory. Commits do not wait for a disk, so the agent's CPU use has its full effect.
     Memory,

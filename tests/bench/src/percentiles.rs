@@ -8,7 +8,6 @@ pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, percent: usize) 
     sorted.get(rank - 1).copied()
 }
 
-/// Formats a value for a table cell.
 pub(crate) fn figure(value: Option<f64>, decimals: usize) -> String {
     value.map_or_else(|| "–".to_owned(), |value| format!("{value:.decimals$}"))
 }

@@ -5,12 +5,10 @@
 //! new operator process and measures:
 //!
 //! - the time until it leads, and until it has applied the last object of the last cluster;
-//! - memory, CPU time and requests while nothing changes, except that each Lease is renewed every ten
-//!   seconds;
+//! - memory, CPU time and requests while the only change is each Lease's renewal every ten seconds;
 //! - the time from the edit of a parameter until the agents' ConfigMap has it, for one edit at a time.
 //!
-//! Targets with 200 clusters: less than 60 MiB of resident memory, and an edit in the ConfigMap within one
-//! second.
+//! Targets with 200 clusters: under 60 MiB of resident memory, and an edit in the ConfigMap within a second.
 
 mod edits;
 mod operator;

@@ -19,8 +19,7 @@ pub(crate) enum ClientCommand {
     Write(Box<write::WriteArguments>),
     /// Queries the database periodically, and logs which server answers.
     Read(read::ReadArguments),
-    /// Compares logs with the database. Exits with 1 if a guarantee is violated, with 2 if the check cannot
-    /// run.
+    /// Compares logs with the database. Exits with 1 on a violated guarantee, with 2 if it cannot check.
     Check(check::CheckArguments),
     /// Prints a summary of one log.
     Summary(check::SummaryArguments),

@@ -86,7 +86,7 @@ impl LoggedAttempt {
     }
 }
 
-/// Describes the writer or reader that a journal belongs to.
+/// Describes the writer or reader that a log belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriterIdentity {
     /// The writer's name, as in its rows.
@@ -115,8 +115,7 @@ pub(crate) enum ConnectionMode {
     Fresh,
     /// One connection, which is replaced only after a failure.
     Kept,
-    /// One connection, which always reconnects to the same address, even if the name resolves differently by
-    /// then.
+    /// One connection, which always reconnects to the first address that the host name resolved to.
     Pinned,
     /// A reader with a new connection for each query.
     Read,

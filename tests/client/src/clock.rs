@@ -1,9 +1,9 @@
 //! The two clocks that timestamp every line of a log.
 //!
 //! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the
-//! wall clock cannot create or hide a gap. `wall` reads the wall clock directly. The anchor records both
-//! clocks at the start of a process. With it, the logs of several processes of one boot can be aligned
-//! exactly, even if the wall clock was stepped between their starts.
+//! wall clock cannot create or hide a gap. `wall` reads the wall clock directly. An [`Anchor`] records the
+//! wall and monotonic clocks at the start of a process. It aligns the logs of processes on one machine
+//! exactly (unless the machine was rebooted), even if the wall clock was stepped between their starts.
 
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -25,8 +25,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` unless both are
-    /// from the same boot; only wall time is comparable then.
+    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` if the boot IDs
+    /// differ or are unknown, because the monotonic clocks are then not comparable.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;

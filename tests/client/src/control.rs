@@ -1,13 +1,12 @@
 //! The HTTP endpoints by which a test controls a running client, through the pod proxy of the API server.
 //!
 //! - `/healthz`, `/summary?from=&to=` (microseconds since 1970), `/stop` (waits for the last attempt).
-//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database, through `host` if
-//!   given. `with` adds the logs of the clients at these addresses, `earlier` this client's logs from before
-//!   a restart.
+//! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database. `host` overrides
+//!   the database's host. `with` lists the addresses of other clients whose logs are checked too. `earlier`
+//!   adds this client's logs from before a restart.
 //! - `/observed?from=&to=` returns the observations of each member.
 //! - `/ask?host=&at=` returns which server answers at this host or address, and whether it is in recovery.
-//! - `/log` returns all logs, `/log?workload=` those of one workload; `any` leaves out only the observers'
-//!   logs.
+//! - `/log` returns all logs. `?workload=` selects one workload, or with `any` all writers and readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ const MAX_HEAD_BYTES: usize = 8192;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much the clocks of different machines may differ, in microseconds.
 const SKEW: u64 = 1_000_000;
-/// A transfer is the longest attempt.
+/// The number of statements in a transfer, which is the longest kind of attempt.
 const MAX_STATEMENTS_PER_ATTEMPT: u32 = 5;
 
 /// What a PostgreSQL server reports about itself.

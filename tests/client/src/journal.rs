@@ -1,5 +1,4 @@
-//! The log of one writer or reader: one JSON line per attempt, written to the kernel before the next attempt
-//! starts.
+//! The log of one writer or reader: one JSON line per attempt, handed to the kernel before the next attempt.
 //!
 //! A written line survives a crash of this process. [`SyncPolicy::Each`] and [`SyncPolicy::Every`] also
 //! protect it from a crash of the machine. An incomplete last line is ignored.
@@ -23,7 +22,7 @@ pub(crate) enum SyncPolicy {
     Kernel,
     /// After every line.
     Each,
-    /// With the first line that is written this long after the last flush.
+    /// When a line is written and at least this much time has passed since the last flush.
     Every(Duration),
 }
 
@@ -163,7 +162,6 @@ impl Journal {
         Ok(())
     }
 
-    /// Marks the log as finished.
     pub(crate) fn finish(&self) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.ended.get_or_insert(clock::now());

@@ -1,9 +1,10 @@
 //! The test client. It writes rows and logs which writes were acknowledged, so that every fault test can
 //! check the database against that log.
 //!
-//! Each attempt has one of three outcomes. An ok write must be in the database exactly once, an error must be
-//! absent, and an unknown one may be either. The client must never count an unknown outcome as ok or as error
-//! (tested in `outcome` and `real`), and must never lose an outcome (`journal` writes each line at once).
+//! Each write attempt has one of three outcomes. An `ok` write must be in the database exactly once, an
+//! `error` write must be absent, and an `unknown` write may be present or absent. The client must never count
+//! an unknown outcome as `ok` or `error` (tested in `outcome` and `real`). It must never lose an outcome
+//! either, so `journal` writes each line at once.
 
 mod arguments;
 mod attempt;

@@ -1,9 +1,8 @@
-//! Polls one member over a kept session, and logs whether its port accepts connections, which role it
-//! reports, and its timeline.
+//! Polls one member, and logs whether its port accepts connections, which role it reports, and its timeline.
 //!
 //! Each poll has a timeout, and each member has its own observer, so a hanging member does not delay the
-//! polls of the other members. After a failed poll, the next one opens a new connection, because only the
-//! session may be stuck.
+//! polls of other members. Polls share one session. A failed poll drops it, because the session may be stuck
+//! while the server is healthy.
 
 pub(crate) mod observation;
 
@@ -21,8 +20,7 @@ use crate::outcome::Failure;
 use crate::session::{ClientSession, Connector};
 use observation::{MemberSample, Observations, ObservedRole, PortState, SampleRun};
 
-/// A standby reports the timeline of its last restart point or of its minimum recovery point, whichever is
-/// later.
+/// On a standby, returns the later timeline of the last restart point and the minimum recovery point.
 const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), recovery, \
      CASE WHEN recovery THEN (SELECT greatest(c.timeline_id, r.min_recovery_end_timeline) \
        FROM pg_catalog.pg_control_checkpoint() AS c, pg_catalog.pg_control_recovery() AS r) \
@@ -66,8 +64,7 @@ impl MemberObserver {
                 *kept = Some(session);
                 rows.first().map_or_else(|| without_role(PortState::Up), parse_row)
             }
-            // Either a promotion happened in the middle of the statement, or the server cannot report a
-            // timeline.
+            // The server was promoted during the statement, or it cannot report a timeline.
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {

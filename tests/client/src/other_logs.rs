@@ -1,6 +1,5 @@
-//! Fetches the logs of other clients, and reads the logs that this client left before a restart. If two
-//! members acknowledge writes at once, each to a different client, only a check of all logs together detects
-//! it.
+//! Fetches the logs of other clients, and reads the logs that this client left before a restart. Only a check
+//! of all logs together can detect two members that acknowledge writes to different clients at once.
 //!
 //! A truncated response is an error, so that a partial log is never mistaken for a complete one.
 

@@ -116,8 +116,7 @@ async fn every_workload_is_clean_and_each_broken_promise_is_seen() {
         let client =
             RunningClient::start(logs.path(), &server, &format!("{ALL_WORKLOADS} {pinned} {members}"));
         client.until("ok", 15).await;
-        // A second client runs serializable transfers, which compete with the first one's for the same
-        // accounts.
+        // A second client runs serializable transfers on the same accounts as the first client.
         let options = "--id b --transfers 10ms --isolation serializable --connections both";
         let serializable = RunningClient::start(logs.path(), &server, options);
         serializable.until("ok", 10).await;

@@ -23,7 +23,6 @@ use summary::{Gap, Summary, summarize};
 /// The results for one log. A reader's verdict is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Judgement {
-    /// Statistics from the log alone.
     #[serde(flatten)]
     pub(crate) summary: Summary,
     /// The result of comparing the log with the database.
@@ -50,7 +49,6 @@ pub(crate) struct CheckReport {
     pub(crate) members: Members,
     /// The members that were observed out of recovery.
     pub(crate) primaries: Primaries,
-    /// The observations of each member.
     pub(crate) observed: Vec<ObservedHost>,
 }
 

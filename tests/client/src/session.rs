@@ -121,8 +121,7 @@ impl Warnings {
     }
 }
 
-/// Polls the connection and collects warnings. A warning is stored before the caller gets the statement's
-/// result.
+/// Polls the connection and collects warnings. Each is stored before the statement returns its result.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
 where
     S: AsyncRead + AsyncWrite + Unpin,

@@ -1,8 +1,8 @@
 //! Compares the contents of the database with what the logs require.
 //!
 //! An acknowledged write must exist exactly once, a refused one must be absent, and an unknown one may be
-//! either. A row without a logged attempt is a phantom (S2). Each check is a pure function, with a test in
-//! which it finds a violation.
+//! present or absent. A row without a logged attempt is a phantom (S2). Each check is a pure function, with a
+//! test in which it finds a violation.
 
 pub(crate) mod appends;
 pub(crate) mod deletes;
@@ -28,8 +28,7 @@ pub(crate) struct Verdict {
     pub(crate) lost: u64,
     /// Attempts that are stored more than once.
     pub(crate) duplicated: u64,
-    /// Rows that must not exist, because they were refused, deleted or never attempted, or have the wrong
-    /// content.
+    /// Rows with the wrong content, or that exist although they were refused, deleted or never attempted.
     pub(crate) phantom: u64,
     /// The phantoms that were refused, or that reappeared after their deletion.
     pub(crate) resurrected: u64,
@@ -39,7 +38,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown_present: u64,
     /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that precede another append in their list, although they began after it was acknowledged.
+    /// Appends that are stored ahead of an append that was acknowledged before they began.
     pub(crate) reordered: u64,
     /// Appends whose position differs from the acknowledged one.
     pub(crate) moved: u64,

@@ -2,8 +2,7 @@
 //!
 //! Every attempt stores its writer and number, so the check can later find out whether it took effect. These
 //! columns have no unique constraint on purpose, so that duplicates show. Every acknowledgment names its
-//! server and timeline. The data of an attempt is a function of its number, so the check can recompute it and
-//! compare it with the database.
+//! server and timeline. An attempt's number determines its data, so the check knows what to expect.
 
 mod prepare;
 

@@ -24,7 +24,7 @@ pub(crate) struct TransactionClient {
     pub on: usize,
     /// The PID of the client's backend.
     pub pid: i32,
-    /// The WAL position of the row's last update, which the commit record follows.
+    /// The WAL position of the row's last update. The commit record comes after it.
     pub lsn: Option<u64>,
     session: Arc<tokio_postgres::Client>,
     reply: Arc<Mutex<CommitReply>>,
@@ -86,8 +86,7 @@ impl TransactionClient {
         Ok(())
     }
 
-    /// The transaction's outcome, or `None` if it is not known yet. `waits` is whether the backend is waiting
-    /// for standbys.
+    /// The transaction's outcome, or `None` if not yet known. `waits` means the backend waits for standbys.
     pub(crate) fn outcome(&self, waits: bool) -> Option<Outcome> {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
         match reply.answer {

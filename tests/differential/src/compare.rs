@@ -1,8 +1,8 @@
 //! Runs a plan on the model and on real servers, compares them after each operation, and shrinks a plan that
 //! shows a difference.
 //!
-//! The two agree as soon as one observation shows no difference. A difference that remains until the timeout
-//! is a failure.
+//! The model and the servers agree as soon as one observation shows no difference. A difference that remains
+//! until the timeout is a failure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,8 +18,8 @@ use crate::plan::OperationPlan;
 use crate::real_servers::{self, RealServers};
 use crate::server::STEP_TIMEOUT;
 
-/// The timeout for agreement while shrinking or testing a wrong model, where a false difference does little
-/// harm.
+/// The timeout while shrinking a plan or testing a deliberately wrong model. It can be short, because
+/// reporting a difference too early does little harm there.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Runs plans on one major version of PostgreSQL. All servers start from a copy of `template`.
@@ -144,8 +144,7 @@ pub(crate) fn differences(model: &Model, observed: &RealState) -> String {
         expected.flushed.retain(|standby, _| !frozen(standby));
         if let Some(seen) = &mut seen {
             seen.flushed.retain(|standby, _| !frozen(standby));
-            // A standby whose WAL extends past the fork reports for a moment that it streams, longer on a
-            // slow machine (P12).
+            // A diverged standby briefly reports `streaming`, for longer on a slow machine (P12).
             if expected.streams_from.is_none() && model.follows_other_branch(m) {
                 seen.streams_from = None;
             }

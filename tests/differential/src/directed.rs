@@ -1,8 +1,9 @@
 //! Fixed sequences of operations that check each fact about PostgreSQL that the model relies on.
 //!
-//! Random sequences may miss simple cases, so these always run, on every major version. The tests here show
-//! that each deliberate error in the model ([`Misreading`]) changes the expected result of a sequence, so a
-//! wrong model differs from real servers. No operation is skipped, even if the model does not allow it.
+//! Random sequences may miss simple cases, so the fixed ones always run, on every major version. Unlike in a
+//! random sequence, an operation runs even if `Model::allows` rejects it. The tests in this file show that
+//! each deliberate error in the model ([`Misreading`]) changes the expected result of some sequence, so real
+//! servers would expose the error.
 //!
 //! [`Misreading`]: sim::misreading::Misreading
 
@@ -159,8 +160,7 @@ fn ahead_of_the_fork() -> Vec<Operation> {
     ]
 }
 
-/// The first difference between this plan's wrong model and the correct model, with the operation that caused
-/// it.
+/// The first difference between this plan's wrong model and the correct one, and the operation behind it.
 pub fn first_difference(plan: &OperationPlan) -> Option<String> {
     let (mut right, mut wrong) = (OperationPlan { misreading: None, ..plan.clone() }.model(), plan.model());
     plan.operations.iter().find_map(|operation| {

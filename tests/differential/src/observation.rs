@@ -107,8 +107,8 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
-                // Skip the empty timelines of history files that were planted before a promotion. Whether the
-                // startup process saw them depends on timing.
+                // Skip the empty timelines that a promotion jumped over by means of extra history files.
+                // Whether the startup process saw those files depends on timing.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }

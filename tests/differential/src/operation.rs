@@ -1,8 +1,8 @@
 //! The operations of a plan, and their effect on the model.
 //!
-//! Also decides when an operation is allowed. It excludes cases that no agent causes and PostgreSQL leaves
-//! undefined: joining two different logs on one timeline (I11), starting a standby that has fetched another
-//! branch's history (P12), and cascading standbys.
+//! [`Model::allows`] and [`Model::is_sound`] exclude cases that no agent causes and that PostgreSQL leaves
+//! undefined: streaming between servers whose WAL differs on the same timeline (I11), starting a standby that
+//! has fetched the history file of another branch (P12), and cascading standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -123,8 +123,8 @@ pub struct Model {
     fresh: BTreeSet<usize>,
     /// Standbys that have tried to stream from another branch, and so have fetched its history file (P12).
     strayed: BTreeSet<usize>,
-    /// Servers that have been a primary since their last rewind or clone. They may hold WAL of background
-    /// processes, which the model lacks.
+    /// Servers that have been a primary since their last rewind or clone. Their WAL may contain records of
+    /// background processes, which the model does not simulate.
     led: BTreeSet<usize>,
     /// The rows whose commit has ever waited for standbys.
     waited: BTreeSet<u32>,
@@ -178,8 +178,7 @@ impl Model {
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // After a timeline switch, a standby may start on either timeline, depending on page
-                    // flushes.
+                    // After a timeline switch, the timeline of the next start depends on page flushes.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -212,12 +211,12 @@ impl Model {
                 m != from
                     && is(*m, Doing::Down)
                     && is(*from, Doing::Primary)
-                    // A later leader always has the higher timeline, so rewind only upward. A rewind to a
-                    // lower timeline leaves a segment of the higher one behind, which an agent would take for
-                    // unreplayed WAL (§4 step 5).
+                    // Rewind only to a higher timeline, since a later leader always has one. A rewind to a
+                    // lower timeline leaves a segment of the higher timeline behind, which an agent would
+                    // mistake for unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
-                    // A directory that ends before the fork only needs to follow. `pg_rewind` would first
-                    // recover it, which writes a checkpoint.
+                    // A server whose WAL ends before the fork needs no rewind. `pg_rewind` would run crash
+                    // recovery on it first, and so write a checkpoint.
                     && servers.diverges(*m, *from)
                     // The copy cannot start without WAL that the source has not flushed yet.
                     && servers.data(*from).is_some_and(|data| data.wal.flushed == data.wal.end())
@@ -230,8 +229,8 @@ impl Model {
             // Only fixed sequences suspend the checkpointer, because a random operation that needs a
             // checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
-            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. A
-            // paused standby would not reconnect.
+            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. Do not
+            // freeze a paused standby, because it would not reconnect.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)
@@ -318,9 +317,9 @@ impl Model {
 
     /// Returns the expected state of server `m`, given the rows that were `read` from the real one.
     ///
-    /// A standby may hide a commit that was waiting during the checkpoint from which it started. That
-    /// checkpoint's list of running transactions ends before the commit, so the row becomes visible only
-    /// after another transaction has ended. Such rows are expected only if they were read.
+    /// A commit may stay invisible on a standby if it was waiting for standbys during the checkpoint from
+    /// which that standby started. The checkpoint's list of running transactions ends before the commit, so
+    /// the row appears only after another transaction has ended. Such a row is therefore optional.
     pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);
@@ -340,7 +339,7 @@ impl Model {
         (self.servers.doing(p) == Doing::Primary && self.servers.linked(m, p)).then_some(p)
     }
 
-    /// False when a standby is about to join two logs that differ on the same timeline.
+    /// False if a standby is about to stream from a primary whose WAL differs from its own on one timeline.
     pub fn is_sound(&self) -> bool {
         (0..self.servers.count()).all(|m| {
             let Some(p) = self.servers.upstream(m).filter(|p| self.servers.doing(*p) == Doing::Primary)

@@ -1,7 +1,6 @@
 //! Generates random sequences of allowed operations, and filters shortened ones for shrinking.
 //!
-//! Commits, waits and broken streams are more likely than other operations. A seed always gives the same
-//! plan.
+//! Commits, waits and broken streams are the most likely operations. A seed always gives the same plan.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +13,6 @@ use crate::operation::{Model, Operation, WantedNames};
 #[derive(Debug, Clone)]
 pub struct OperationPlan {
     pub seed: u64,
-    /// The number of servers.
     pub servers: usize,
     pub operations: Vec<Operation>,
     /// A deliberate error in the model, to test that the comparison finds it.
@@ -41,7 +39,6 @@ impl OperationPlan {
         plan
     }
 
-    /// Returns the model in its initial state.
     pub fn model(&self) -> Model {
         Model::new(self.servers, self.seed, self.misreading)
     }

@@ -26,12 +26,11 @@ pub struct RealServers {
     /// Indexed as `relays[standby][upstream]`.
     relays: Vec<Vec<Relay>>,
     cut: Vec<(usize, usize)>,
-    /// For each server, whether it was started as a primary or promoted. Relays are open only to these
-    /// servers.
+    /// For each server, whether it was started as a primary or promoted. Only relays to primaries are open.
     primaries: Vec<bool>,
 }
 
-/// Creates the data directory of which every server starts with a copy.
+/// Creates the template data directory. Every server starts with a copy of it.
 pub async fn template(binaries: &Binaries, root: &Path) -> Result<PathBuf> {
     let data = root.join("template");
     let mut server = {
@@ -184,7 +183,7 @@ impl RealServers {
             }
             Operation::Promote { m, above, names } => {
                 if *above > 0 {
-                    // Stop streaming first, as an agent does: the history files that `promote` plants contain
+                    // Stop streaming first, as an agent does: the history files that `promote` writes contain
                     // the end of this server's WAL, so the WAL must not grow any more (P11).
                     self.detach(*m, model.servers.is_paused(*m)).await?;
                 }
@@ -263,7 +262,7 @@ impl RealServers {
             planted_files::write(&wal, end, &planned)?;
             if above.is_multiple_of(2) {
                 // An agent reads the record again at this point. Simulate that delay, in which the startup
-                // process may find the planted history files.
+                // process may find the new history files.
                 tokio::time::sleep(TIMELINE_DISCOVERY_DELAY).await;
             }
         }
@@ -308,7 +307,7 @@ impl RealServers {
     }
 }
 
-/// Several times `wal_retrieve_retry_interval`, after which the startup process looks for new timelines.
+/// Long enough for several searches for new timelines, which happen every `wal_retrieve_retry_interval`.
 const TIMELINE_DISCOVERY_DELAY: Duration = Duration::from_millis(400);
 const PAUSED: &str = "SELECT pg_get_wal_replay_pause_state() = 'paused'";
 

@@ -1,7 +1,7 @@
 //! Runs one real server.
 //!
-//! The settings are simple and fixed, since PostgreSQL is compared, not the configuration of the agent. No
-//! process may survive the test.
+//! The settings are simple and fixed, because the test is about PostgreSQL and not about the agent's
+//! configuration. No process may survive the test.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -119,17 +119,16 @@ impl RealServer {
         Ok(())
     }
 
-    /// Suspends the background writer. It logs the running transactions at unpredictable times, so a
-    /// primary's WAL would differ from its standby's although no client wrote. Then waits until the walwriter
-    /// has flushed the WAL written so far.
+    /// Suspends the background writer, and waits until the WAL written so far is flushed. The background
+    /// writer logs running transactions at unpredictable times, which would make a primary's WAL differ from
+    /// its standby's although no client wrote.
     pub(crate) async fn hold_writer(&mut self) -> Result<()> {
         if self.writer.is_none() {
             self.writer = self.hold("background writer").await?;
             let start = Instant::now();
             let flushed =
                 "SELECT pg_is_in_recovery() OR pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()";
-            // Give up after a second: at a page boundary, the flush position never reaches the insert
-            // position.
+            // Wait only a second: at a page boundary, the flush position stays below the insert position.
             while start.elapsed() < Duration::from_secs(1)
                 && !self.session().await?.query_one(flushed, &[]).await?.try_get::<_, bool>(0)?
             {
@@ -139,8 +138,7 @@ impl RealServer {
         Ok(())
     }
 
-    /// Resumes the background writer. On PostgreSQL 19, a promotion may wait until every process has noticed
-    /// it.
+    /// Resumes the background writer, because on PostgreSQL 19 a promotion may wait for every process.
     pub(crate) fn release_writer(&mut self) {
         send(self.writer.take(), Signal::CONT);
     }
@@ -157,7 +155,7 @@ impl RealServer {
     }
 
     /// Terminates the WAL receivers with SIGTERM, as an agent does before an election (a seal).
-    /// `pg_terminate_backend` cannot terminate them, and a paused startup process does not do it.
+    /// `pg_terminate_backend` cannot terminate them, and a paused startup process leaves them running.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();
@@ -250,8 +248,8 @@ impl RealServer {
         self.frozen = frozen;
     }
 
-    /// Waits until the checkpointer has reloaded `synchronous_standby_names`, because only then do backends wait
-    /// for standbys. That takes two checkpoints, since the first may have begun before the reload (P5).
+    /// Waits until the checkpointer has reloaded `synchronous_standby_names`; only then do backends wait for
+    /// standbys. This takes two checkpoints, since the first may have begun before the reload (P5).
     pub(crate) async fn sync_with_checkpointer(&mut self) -> Result<()> {
         self.execute("CHECKPOINT").await?;
         self.execute("CHECKPOINT").await
@@ -289,8 +287,7 @@ impl RealServer {
         }
     }
 
-    /// Writes and reloads the settings. Returns when the postmaster has read them and has signaled every
-    /// child.
+    /// Writes and reloads the settings. Returns once the postmaster has read them and signaled every child.
     pub(crate) async fn reload(&mut self) -> Result<()> {
         self.configure()?;
         let session = self.session().await.context("opening the test's session")?;
@@ -298,8 +295,9 @@ impl RealServer {
         let before: String = row.try_get(0)?;
         let start = Instant::now();
         loop {
-            // A new backend inherits the postmaster's load time. The postmaster forks the next one only after
-            // it has sent SIGHUP to all children.
+            // A new backend inherits the postmaster's `pg_conf_load_time`, which shows that the reload has
+            // begun. One more connection shows that it is done: the postmaster sends SIGHUP to all children
+            // before it forks again.
             self.session = None;
             let loaded = format!("SELECT pg_conf_load_time() >= '{before}'");
             if self.session().await?.query_one(&loaded, &[]).await?.try_get::<_, bool>(0)? {

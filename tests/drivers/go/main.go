@@ -1,4 +1,4 @@
-// Command drivers connects with pgx and lib/pq, or writes through their pools. See run.sh for the argument and the output.
+// Command drivers connects with pgx and lib/pq, or writes through their pools. See run.sh for the usage.
 package main
 
 import (
@@ -68,7 +68,7 @@ func withPq(address string) (encrypted bool, err error) {
 	return encrypted, err
 }
 
-// address is what both drivers take: a URI, or keywords and values. Without any they read the environment.
+// address returns a URI, keyword/value pairs, or an empty string, which makes drivers read the environment.
 func address(way string) (string, error) {
 	secret := os.Getenv("SECRET")
 	switch way {

@@ -19,7 +19,7 @@ const (
 	writers    = 4
 	afterwards = 50
 	bound      = 180 * time.Second
-	// Takes the name of the pool and the key of the request, and answers with the server's address.
+	// Inserts a pool's name and a request's key, and returns the server's address.
 	statement = "with written as (insert into pool_writes values ($1, $2) on conflict do nothing)" +
 		" select host(inet_server_addr())"
 )
@@ -61,7 +61,7 @@ func writeOnPools(uri string) error {
 	return nil
 }
 
-// writeOn starts several writers, each of which ends when it has written to another server than at first.
+// writeOn runs several writers until each has written to a second server, and returns the outcome.
 func writeOn(ctx context.Context, name string, write write) string {
 	var (
 		all     sync.WaitGroup
@@ -116,7 +116,7 @@ func writeUntilAnother(
 	return written, longest, nil
 }
 
-// isRetried says what docs/connect.md says is to be repeated on another connection.
+// isRetried reports whether docs/connect.md advises retrying this error on another connection.
 func isRetried(err error) bool {
 	var code string
 	var fromPgx *pgconn.PgError

@@ -8,7 +8,7 @@ import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.util.Properties;
 
-/** Connects with pgjdbc, alone and in a pool of HikariCP. See run.sh for the argument and the output. */
+/** Connects with pgjdbc, directly and through HikariCP. See run.sh for the argument and the output. */
 public final class Drivers {
     private static final String QUERY = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
     private static final Path SECRET = Path.of(System.getenv("SECRET"));

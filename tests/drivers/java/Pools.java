@@ -12,14 +12,14 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 
-/** Writes through a pool of HikariCP while the primary changes. See run.sh for the output. */
+/** Writes through a HikariCP pool while the primary changes. See run.sh for the output. */
 public final class Pools {
     private static final int WRITERS = 4;
     private static final int AFTERWARDS = 50;
     private static final Duration BOUND = Duration.ofSeconds(180);
     private static final Set<String> RETRIED = Set.of("25006", "28000", "57P01", "57P02", "57P03");
 
-    /** Takes the name of the pool and the key of the request, and answers with the server's address. */
+    /** Inserts a pool's name and a request's key, and returns the server's address. */
     private static final String WRITE =
             "with written as (insert into pool_writes values (?, ?) on conflict do nothing)"
                     + " select host(inet_server_addr())";
@@ -55,7 +55,7 @@ public final class Pools {
         System.out.println("HikariCP\tpool\t" + outcome);
     }
 
-    /** Writes until it has written to another server than at first. */
+    /** Writes until a second server has acknowledged AFTERWARDS writes. */
     private static Ended writeUntilAnother(HikariDataSource pool, int number)
             throws SQLException, InterruptedException {
         long deadline = System.nanoTime() + BOUND.toNanos();
@@ -101,7 +101,7 @@ public final class Pools {
         }
     }
 
-    /** What docs/connect.md says is to be repeated on another connection. */
+    /** Whether docs/connect.md advises retrying this error on another connection. */
     private static boolean isRetried(SQLException error) {
         String code = error.getSQLState();
         return code == null || code.startsWith("08") || RETRIED.contains(code);

@@ -20,7 +20,7 @@ const keys = () => ({
 });
 
 /**
- * It verifies certificates even with `sslmode=require`, so NODE_EXTRA_CA_CERTS must name the authority.
+ * node-postgres verifies certificates even with `sslmode=require`, so NODE_EXTRA_CA_CERTS must name the CA.
  * @param {string} way
  */
 async function withNodePostgres(way) {

@@ -1,4 +1,4 @@
-// Writes through the pools of node-postgres and postgres.js while the primary changes. See run.sh for the output.
+// Writes through the pools of node-postgres and postgres.js while the primary changes. See run.sh.
 
 import { readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
@@ -11,7 +11,7 @@ const AFTERWARDS = 50;
 const BOUND = 180_000;
 const RETRIED = ["25006", "28000", "57P01", "57P02", "57P03"];
 
-// Takes the name of the pool and the key of the request, and answers with the server's address.
+// Inserts a pool's name and a request's key, and returns the server's address.
 const WRITE =
   "with written as (insert into pool_writes values ($1, $2) on conflict do nothing)" +
   " select host(inet_server_addr()) as server";
@@ -19,7 +19,7 @@ const WRITE =
 /** @typedef {(request: string) => Promise<string>} Write */
 
 /**
- * What docs/connect.md says is to be repeated on another connection.
+ * Whether docs/connect.md advises retrying this error on another connection.
  * @param {any} error
  */
 const isRetried = (error) => {
@@ -28,7 +28,7 @@ const isRetried = (error) => {
 };
 
 /**
- * Several writers, each until it has written to another server than at first.
+ * Runs several writers until each has written to a second server, and returns the outcome.
  * @param {string} name
  * @param {Write} write
  */

@@ -17,12 +17,12 @@ AUTHORITY = str(SECRET / "ca.crt")
 
 
 def key(name: str) -> str:
-    """One key of the mounted Secret."""
+    """Reads one key of the mounted Secret."""
     return (SECRET / name).read_text()
 
 
 def with_psycopg(way: str) -> list[object]:
-    """libpq underneath, so that `libpq-uri` works too."""
+    """psycopg uses libpq, so `libpq-uri` must work too."""
     match way:
         case "uri":
             connections = [psycopg.connect(key("uri")), psycopg.connect(key("libpq-uri"))]
@@ -49,7 +49,7 @@ def with_psycopg(way: str) -> list[object]:
 
 
 def with_asyncpg(way: str) -> list[object]:
-    """A protocol implementation of its own."""
+    """asyncpg does not use libpq, so `libpq-uri` is not tried."""
 
     async def ask() -> object:
         match way:
@@ -75,7 +75,7 @@ def with_asyncpg(way: str) -> list[object]:
 
 
 def with_sqlalchemy(way: str) -> list[object]:
-    """With psycopg underneath, its default, so that `libpq-uri` works too."""
+    """SQLAlchemy uses psycopg by default, so `libpq-uri` must work too."""
     match way:
         case "uri":
             engines = [sqlalchemy.create_engine(key("uri")), sqlalchemy.create_engine(key("libpq-uri"))]

@@ -1,4 +1,4 @@
-"""Writes through the pools of psycopg, asyncpg and SQLAlchemy while the primary changes. See run.sh for the output."""
+"""Writes through the pools of psycopg, asyncpg and SQLAlchemy while the primary changes. See run.sh."""
 
 import asyncio
 import time
@@ -17,7 +17,7 @@ AFTERWARDS = 50
 BOUND = 180
 RETRIED = {"25006", "28000", "57P01", "57P02", "57P03"}
 
-# Takes the name of the pool and the key of the request, and answers with the server's address.
+# Inserts a pool's name and a request's key, and returns the server's address.
 WRITE = (
     "with written as (insert into pool_writes values ({}, {}) on conflict do nothing)"
     " select host(inet_server_addr())"
@@ -27,7 +27,7 @@ type Write = Callable[[str], Awaitable[object]]
 
 
 def is_retried(error: Exception) -> bool:
-    """What docs/connect.md says is to be repeated on another connection."""
+    """Whether docs/connect.md advises retrying this error on another connection."""
     cause = error.orig if isinstance(error, DBAPIError) else error
     code: object = getattr(cause, "sqlstate", None)
     if not isinstance(code, str):
@@ -36,7 +36,7 @@ def is_retried(error: Exception) -> bool:
 
 
 async def write_on(name: str, write: Write) -> str:
-    """Several writers, each until it has written to another server than at first."""
+    """Runs several writers until each has written to a second server, and returns the outcome."""
 
     async def writer(number: int) -> tuple[int, float]:
         first: object = None
@@ -48,7 +48,7 @@ async def write_on(name: str, write: Write) -> str:
                 try:
                     server = await write(f"{number}-{written}")
                     break
-                except Exception as error:  # what is not to be repeated goes on as it is
+                except Exception as error:  # errors that are not retried are raised again
                     if not is_retried(error):
                         raise
                     await asyncio.sleep(0.1)

@@ -1,7 +1,6 @@
 //! `bench overhead`: compares members with plain PostgreSQL servers, in the root file system of an image.
 //!
-//! The program is static and optimized like the product, because other builds would give misleading memory
-//! figures.
+//! The benchmark is static and optimized like the product; any other build would distort the memory figures.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -21,8 +20,7 @@ pub(crate) struct Arguments {
     /// Major version of PostgreSQL.
     #[arg(long, default_value_t = 17)]
     major: u8,
-    /// `--clients`, `--seconds`, `--reps`, `--idle`, `--scale`, `--storage`, `--table`; `--help` explains
-    /// them.
+    /// `--clients`, `--seconds`, `--reps`, `--idle`, `--scale`, `--storage`, `--table`; see `--help`.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<String>,
 }

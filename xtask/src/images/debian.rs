@@ -14,7 +14,7 @@ use crate::command;
 pub(crate) struct PostgresImage {
     major: u8,
     suite: &'static str,
-    /// The suite that has this major version until it arrives in `suite`.
+    /// A second suite to install from as long as `suite` lacks this major version.
     early: Option<&'static str>,
 }
 
@@ -52,7 +52,7 @@ const LEFT_OUT: [&str; 6] = [
     "/usr/share/bug/*",
 ];
 
-/// The user of the official images. It is added first, because the packages would create it with another UID.
+/// The official images' `postgres` user. It is added before the packages, which would choose another UID.
 const USER: [(&str, &str); 3] = [
     ("passwd", "postgres:x:999:999::/var/lib/postgresql:/bin/bash"),
     ("group", "postgres:x:999:"),

@@ -1,8 +1,7 @@
-//! The image with a small program forevery driver that the connection Secret must work with.
+//! The image with a small program for every driver that the connection Secret must work with.
 //!
-//! The programs are in `tests/drivers`, with a lock file for each language, and are type-checked when the
-//! image is built. The base is the members' image, which has psql. `cargo xtask test e2e drivers` runs the
-//! programs.
+//! The programs are in `tests/drivers`, with a lock file for each language. The build checks their types and
+//! adds them to the members' image, which has psql. `cargo xtask test e2e drivers` runs them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

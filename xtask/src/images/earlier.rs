@@ -25,8 +25,7 @@ pub(crate) fn load(revision: &str) -> Result<PathBuf> {
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
         std::fs::create_dir(tree).context("making a directory for the revision")?;
         command::output(command::command("tar", ["-xf"]).arg(&source).current_dir(tree))?;
-        // In a shared target directory, cargo would mistake the crates of this checkout for those of the
-        // revision.
+        // Use a separate target directory, or cargo would reuse this checkout's crates for the revision.
         let mut build =
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
         build.arg(scratch.path()).current_dir(tree).env("CARGO_INCREMENTAL", "0");

@@ -20,7 +20,7 @@ use crate::cache::{Cache, Key};
 use crate::{command, packages};
 
 const SUITE: &str = "sid";
-/// The image needs at least this version, because older ones cannot back up PostgreSQL 19.
+/// The minimum version of pgBackRest. Older ones cannot back up PostgreSQL 19.
 const OLDEST: (u32, u32) = (2, 59);
 /// The directory in a member's pod. Must equal `api::names::paths::PGBACKREST`.
 const HOME: &str = "/matriarch/bin/pgbackrest";
@@ -113,8 +113,7 @@ fn build_bundle(cache: &Cache, root: &Path) -> Result<()> {
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for packages")?;
     let suite = scratch.path().join("suite");
     let mut extract = Command::new("mmdebstrap");
-    // Packages are unpacked, not installed. Keep the `.deb` files: only they show which package a file
-    // belongs to.
+    // Unpack without installing. Keep the `.deb` files, which show the package that each file belongs to.
     extract.args(["--variant=extract", "--skip=essential/unlink,cleanup/apt"]);
     extract.arg(format!("--include={PROGRAM},{AUTHORITIES},base-files"));
     extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", SUITE]).arg(&suite);

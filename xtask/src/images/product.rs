@@ -88,7 +88,7 @@ impl Product {
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
         let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
-        // The bill of materials contains the hashes of the programs and packages.
+        // The key covers the programs and packages, because the bill of materials contains their hashes.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
@@ -119,8 +119,7 @@ impl Product {
     }
 }
 
-/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if they are
-/// missing.
+/// Sets the build's target to [`TARGET`], and installs its standard library and C compiler if necessary.
 pub(super) fn make_static(build: &mut Command) -> Result<()> {
     packages::install(&["musl-tools"])?;
     let targets =
@@ -158,8 +157,8 @@ fn build(profile: &str, programs: &[&str]) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Whether the program contains the simulator's switches for protocol rules. Cargo unifies features across
-/// the packages of a build, so only the binary shows this reliably.
+/// Whether the program contains the switches with which the simulator disables protocol rules. Cargo unifies
+/// features across the packages of a build, so only the binary shows this reliably.
 fn has_switches(program: &[u8]) -> bool {
     let mark = ha::rules::MARK.as_bytes();
     program.windows(mark.len()).any(|window| window == mark)
@@ -187,7 +186,7 @@ mod tests {
     #[test]
     fn an_image_has_its_bill_of_materials_inside_and_beside_it() {
         let directory = tempfile::tempdir().unwrap();
-        // The other image would download pgBackRest into the empty cache.
+        // Use the client's image, because the product's would download pgBackRest into the empty cache.
         let [_, product] = &PRODUCTS;
         for program in product.programs {
             std::fs::write(directory.path().join(program), program).unwrap();

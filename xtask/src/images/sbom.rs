@@ -124,8 +124,7 @@ fn reference(package: &Crate, checksums: &BTreeMap<Crate, String>) -> String {
 }
 
 impl DependencyTree {
-    /// Parses lines such as `2|serde v1.0.229 (…)|MIT OR Apache-2.0 (*)`, where the first number is the
-    /// depth.
+    /// Parses lines such as `2|serde v1.0.229 (…)|MIT OR Apache-2.0 (*)`. The first number is the depth.
     fn read(text: &str) -> Result<Self> {
         let mut tree = Self::default();
         let mut path: Vec<Crate> = Vec::new();

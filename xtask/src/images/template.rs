@@ -1,8 +1,8 @@
 //! A containerd state directory with all base images unpacked. It is built once and linked into every node,
 //! because importing gigabytes on each node would take most of the rig's start time.
 //!
-//! Blobs get hard links and layers get symbolic links. That is safe because containerd and the kernel only
-//! read them, and a node deletes only its own link. Databases are written in place, so they are copied.
+//! Blobs get hard links and layers get symbolic links. That is safe because blobs and layers are only read,
+//! and a node deletes only its own link. Databases are written in place, so they are copied.
 
 use std::fs;
 use std::os::unix::net::UnixStream;

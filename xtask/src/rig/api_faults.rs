@@ -27,7 +27,7 @@ use super::relay;
 use crate::command::wait_until;
 use crate::{checkout, command};
 
-/// The name of the relay's process record and log.
+/// The name of the relay's log and of the file that records its PID.
 const NAME: &str = "api-faults";
 const PORT: u16 = 6444;
 /// The nftables table that redirects pods to the relay.
@@ -58,8 +58,8 @@ pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     wait_until(TIMEOUT, POLL_INTERVAL, "the relay does not listen", || {
         Ok(inside(&["ss", "-Hltn", &format!("sport = :{PORT}")])?.contains("LISTEN"))
     })?;
-    // Flush connection tracking, or open connections would bypass the relay. The command fails if there are
-    // none, which is harmless.
+    // Flush connection tracking, or open connections would bypass the relay. Ignore the error that
+    // `conntrack` reports when there is nothing to flush.
     let _ = inside(&["conntrack", "-D", "-p", "tcp", "--dport", &API_PORT.to_string()]);
     nft(&format!(
         "add table ip {TABLE}; add chain ip {TABLE} in {{ type nat hook prerouting priority -100; }}; \

@@ -45,7 +45,7 @@ fn trees() -> Vec<PathBuf> {
     }
 }
 
-/// Includes the v2 tree without controllers, in which runc creates groups too.
+/// Like [`trees`], plus the v2 tree without controllers, in which runc creates groups too.
 fn every_tree() -> Vec<PathBuf> {
     match mounted() {
         CgroupMounts::V1(trees, one) => trees.into_iter().chain(one).collect(),

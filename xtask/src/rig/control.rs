@@ -92,7 +92,6 @@ pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::proces
     kubectl
 }
 
-/// Creates or updates objects.
 fn apply(layout: &RigLayout, programs: &RigPrograms, objects: &Value) -> Result<()> {
     let mut apply = kubectl(layout, programs);
     apply.args(["apply", "--server-side", "--force-conflicts", "--field-manager=rig", "-f", "-"]);
@@ -129,16 +128,15 @@ fn etcd(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Vec<String
 
 fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<Vec<String>> {
     let pki = |file: &str| text(&layout.pki(file));
-    // Tests count each client's writes per minute, so the audit log must list a request once, when it
-    // completes.
+    // Log each request only once, on completion, because tests count each client's writes per minute.
     write(
         layout.path("audit-policy.json"),
         json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
             "rules": [{"level": "None", "nonResourceURLs": ["/readyz*", "/livez*", "/healthz*"]}, {"level": "Metadata"}]})
         .to_string(),
     )?;
-    // OpenShift enables this plugin. A rig without nodes leaves it off, because it tests our admission
-    // policies, and the plugin would refuse some requests before they do.
+    // Enable this admission plugin, as OpenShift does. A rig without nodes tests our admission policies, so
+    // it leaves the plugin off: the plugin would refuse some requests before the policies see them.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),

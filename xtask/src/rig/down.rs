@@ -84,8 +84,8 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
     keep_logs(layout);
     remove(&layout.kubeconfig())?;
     remove(&layout.state())?;
-    // Remove the nodes' mount point if it is empty and no other rig runs. Removing it would detach the mounts
-    // that another rig's nodes have on it in their own namespaces.
+    // Remove the nodes' mount point if it is empty. Keep it while another rig runs: removing a directory also
+    // detaches the mounts on it in other namespaces, such as that rig's nodes.
     if !cgroup::of_any_rig() {
         let _ = fs::remove_dir("/var/lib/kubelet");
     }

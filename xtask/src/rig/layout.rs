@@ -14,7 +14,7 @@ use crate::golang::RigPrograms;
 /// The address at which the rig's own programs reach the API server.
 pub(crate) const CONTROL_ADDRESS: &str = V4.control;
 pub(crate) const API_PORT: u16 = 6443;
-/// The relay's preferred port on 127.0.0.1.
+/// The preferred port on 127.0.0.1 of the relay that connects the host to the API server.
 pub(crate) const RELAY_PORT: u16 = 16443;
 /// The directory of the volumes, as a node sees it in its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
@@ -29,8 +29,7 @@ pub(crate) const CONTROL_PLANE_RIG: &str = "control";
 /// The prefix of the control groups of every rig.
 pub(crate) const EVERY_RIG: &str = "matriarch-";
 
-/// Returns the name of this rig: `$MATRIARCH_RIG`, or [`DEFAULT_RIG`]. Rigs with different names are
-/// independent.
+/// Returns `$MATRIARCH_RIG`, or [`DEFAULT_RIG`]. Rigs with different names are independent.
 pub(crate) fn instance() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| validated_name(std::env::var("MATRIARCH_RIG").ok().as_deref()).unwrap_or_default())
@@ -83,7 +82,7 @@ impl RigNode {
     pub(crate) fn cable(self) -> String {
         format!("v{}a", self.0)
     }
-    /// The control group that holds its pods.
+    /// The control group that holds the node's pods.
     pub(crate) fn cgroup(self) -> String {
         cgroup_prefix() + &self.name()
     }
@@ -121,7 +120,7 @@ pub(crate) struct Setup {
     pub(crate) programs: RigPrograms,
     /// The containerd directory with all base images, which each new node copies.
     pub(crate) images: PathBuf,
-    /// Whether the first start was completed. A rig without this must be removed and started again.
+    /// Whether the first start was completed. If not, the rig must be removed and started again.
     pub(crate) complete: bool,
 }
 
@@ -131,7 +130,6 @@ impl Setup {
     }
 }
 
-/// The paths of the rig.
 #[derive(Clone, Debug)]
 pub(crate) struct RigLayout {
     cache: Cache,

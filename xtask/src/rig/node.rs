@@ -2,7 +2,7 @@
 //!
 //! A node is a set of namespaces whose PID 1 is xtask (see [`super::boot`]). Killing that process acts like a
 //! power cut, because the kernel kills all other processes inside. The node's files stay, so it finds its
-//! volumes when it is started again.
+//! volumes when it is started again. Its "cable" is the veth pair that connects it to the other nodes.
 
 use std::fs;
 use std::path::Path;
@@ -87,7 +87,6 @@ pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 
-/// A command that runs inside a node.
 pub(crate) fn inside(layout: &RigLayout, node: RigNode) -> Result<Command> {
     let outer = process::running(layout, &node.name());
     let first = outer.and_then(|outer| outer.children().into_iter().next());

@@ -1,5 +1,4 @@
-//! Starts the rig's background programs, and identifies processes by PID and start time, because PIDs are
-//! reused.
+//! Starts the rig's background programs. Identifies processes by PID and start time, since PIDs are reused.
 //!
 //! No process is ever killed by name. A process belongs to the rig if its identity was recorded, or if it is
 //! in one of the rig's network namespaces or control groups.

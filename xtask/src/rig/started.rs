@@ -26,8 +26,8 @@ pub(crate) struct StartedRig {
 }
 
 impl StartedRig {
-    /// Starts the named rig, or the default one. Returns `None` if it runs already, because this command must
-    /// not take it down then.
+    /// Starts the named rig, or the default one. Returns `None` if the rig is already running, so that this
+    /// command takes down only a rig that it started.
     pub(crate) fn unless_running(name: Option<&'static str>, arguments: &[&str]) -> Result<Option<Self>> {
         if command::succeeds(&mut rig(name, "status")?)? {
             return Ok(None);

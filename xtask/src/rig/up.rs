@@ -1,7 +1,7 @@
 //! Starts the rig, or repairs a running rig whose parts have died. A healthy rig is left unchanged.
 //!
 //! If the first start fails, the error shows the log of the failed component, and the rig is removed again. A
-//! failed repair leaves the rig running. The end-to-end tests cover only successful starts.
+//! failed repair leaves the rig running. No test covers these failures.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

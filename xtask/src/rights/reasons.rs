@@ -1,5 +1,5 @@
-//! The reason for each RBAC rule, and its limits beyond the Role. The key includes the verbs, so that adding
-//! a verb forces a review of both texts.
+//! The reason for each RBAC rule, and what else restricts the right. An entry is looked up by resources and
+//! verbs, so adding a verb to a rule forces a review of its entry.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Justification {
@@ -14,7 +14,6 @@ const fn reason(rule: &'static str, why: &'static str, limit: &'static str) -> J
     Justification { rule, why, limit }
 }
 
-/// Rights of members.
 pub(super) const MEMBER: &[Justification] = &[
     reason(
         "leases: get, list, watch, update",
@@ -59,7 +58,6 @@ pub(super) const MEMBER: &[Justification] = &[
     ),
 ];
 
-/// Rights of the operator.
 pub(super) const OPERATOR: &[Justification] = &[
     reason(
         "postgresclusters, postgresroles, postgresdatabases: get, list, watch, patch",

@@ -15,8 +15,7 @@ pub(super) const REFUSED: [(&str, &str); 7] = [
     ("agentImage=agent@sha256:4f5e", "a digest that no image has"),
 ];
 
-/// The objects that the default rendering must contain: the kind, the end of the name, and pieces of the
-/// text.
+/// The objects that the default rendering must contain: kind, name suffix, and required pieces of text.
 const DEFAULTS: [(&str, &str, &[&str]); 8] = [
     (
         "Deployment",
@@ -46,7 +45,7 @@ const DEFAULTS: [(&str, &str, &[&str]); 8] = [
     ("ValidatingAdmissionPolicyBinding", "-members-endpointslices", BINDING_PIECES),
     ("ValidatingAdmissionPolicyBinding", "-operator-operator", BINDING_PIECES),
 ];
-/// What a `ValidatingAdmissionPolicyBinding` must contain: without a binding, a policy has no effect.
+/// What a `ValidatingAdmissionPolicyBinding` must contain for its policy to have an effect.
 const BINDING_PIECES: &[&str] = &["policyName: ", "validationActions:", "Deny"];
 
 /// Lists the parts of [`DEFAULTS`] that the default rendering lacks.

@@ -44,8 +44,7 @@ impl std::fmt::Display for Counts {
     }
 }
 
-/// Runs a test program. When it fails without a failed test, for example because a crate does not compile,
-/// that counts as one failure.
+/// Runs a test program. A non-zero exit without a failed test (a compile error, say) counts as a failure.
 pub(crate) fn run_tests(mut command: Command) -> Result<Counts> {
     let (reader, writer) = std::io::pipe().context("making a pipe")?;
     command.stdin(Stdio::null()).stdout(writer.try_clone().context("copying a pipe")?).stderr(writer);

@@ -1,7 +1,7 @@
 //! Checks the workspace's dependencies with `cargo deny` and the rules in `deny.toml`.
 //!
 //! Licenses, sources and bans need only Cargo.lock. The database of vulnerabilities is on GitHub, which not
-//! every machine can reach. If it cannot be fetched, that check prints a note and passes.
+//! every machine can reach. If it cannot be fetched, the check for advisories prints a note and passes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -1,5 +1,4 @@
-//! The bare pair: two servers without agents, which run on copies of the members' directories and on other
-//! addresses.
+//! The bare pair: two servers without agents, on copies of the members' directories and at other addresses.
 
 use std::fs::File;
 use std::net::Ipv4Addr;

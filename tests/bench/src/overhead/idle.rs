@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::pair::AgentPair;
 use crate::process::{self, ProcessMemory};
 
-/// The resource usage of one idle process.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct IdleUsage {

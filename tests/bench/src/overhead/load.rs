@@ -13,8 +13,8 @@ use tokio::process::Command;
 
 use crate::percentiles::percentile;
 
-/// How long pgbench runs on one primary before it switches to the other one. The time is short because the
-/// speed of a shared machine varies.
+/// How long pgbench runs on one primary before it switches to the other one. Short turns expose both to the
+/// same variations in the speed of a shared machine.
 pub(super) const SLICE: Duration = Duration::from_secs(2);
 const THREADS: u32 = 2;
 
@@ -58,7 +58,6 @@ impl Pgbench {
         Self { program: binaries.program("pgbench"), scratch: scratch.to_owned() }
     }
 
-    /// Creates pgbench's tables.
     pub(super) async fn initialize(&self, at: Ipv4Addr, scale: u32) -> Result<()> {
         self.run(at, &["--initialize", "--quiet", "--scale", &scale.to_string()]).await.map(drop)
     }

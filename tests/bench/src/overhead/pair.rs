@@ -18,8 +18,7 @@ use serde_json::{Value, json};
 
 use super::{HANG_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT};
 
-/// Replaces the parameters of the agent tests, to allow enough clients and to avoid a checkpoint every few
-/// seconds.
+/// Overrides the agent tests' parameters, to allow enough clients and to avoid frequent checkpoints.
 const PARAMETERS: [(&str, &str); 7] = [
     ("shared_buffers", "256MB"),
     ("max_connections", "100"),
@@ -53,8 +52,7 @@ impl AgentPair {
         Ok(Self { members, api })
     }
 
-    /// Starts both members and waits until one of them leads with the other in its quorum. Returns the
-    /// leader.
+    /// Starts both members, and returns the leader once it has the other member in its quorum.
     pub(super) async fn start(&self) -> Result<&LocalMember> {
         for member in &self.members {
             member.start();
@@ -87,8 +85,7 @@ impl AgentPair {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
-    /// Fails unless `leader` still leads with the standby in its quorum, because the measurement would be
-    /// invalid.
+    /// Fails unless `leader` still leads with the standby in its quorum, as a valid measurement requires.
     pub(super) async fn ensure_healthy(&self, leader: &LocalMember) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(

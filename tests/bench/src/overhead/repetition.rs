@@ -21,14 +21,12 @@ const PAUSE_BEFORE_IDLE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct OverheadSettings {
-    /// The major version of PostgreSQL.
     pub(super) major: u16,
     pub(super) storage: StorageKind,
     /// pgbench's scale factor.
     pub(super) scale: u32,
     /// The duration of the load for each number of clients.
     pub(super) seconds: u64,
-    /// The duration of the idle measurement.
     pub(super) idle_seconds: u64,
 }
 
@@ -42,10 +40,9 @@ pub(super) struct OverheadResult {
     pub(super) settings: OverheadSettings,
     /// Whether the pair with agents got the first slice of load.
     pub(super) agents_first: bool,
-    /// One entry per number of clients, as in `bare`.
+    /// This field and `bare` have one entry per number of clients.
     pub(super) agents: Vec<LoadResult>,
     pub(super) bare: Vec<LoadResult>,
-    /// The resource usage of idle agents and supervisors.
     pub(super) idle: Vec<IdleUsage>,
 }
 
@@ -81,9 +78,8 @@ pub(super) struct OverheadBench {
 }
 
 impl OverheadBench {
-    /// Starts two pairs of servers with the same data, one with agents and one without. The data is loaded
-    /// into the first pair, which is then killed, so that its directories do not change while they are copied
-    /// for the second.
+    /// Starts two pairs of servers with the same data. It loads the data into the pair with agents, and kills
+    /// that pair to copy its directories for the bare pair.
     pub(super) async fn prepare(
         binaries: &Binaries,
         settings: OverheadSettings,
@@ -125,8 +121,7 @@ impl OverheadBench {
 
     /// Runs pgbench on both primaries in the order A, B, B, A, and so on.
     async fn drive(&self, clients: u32, agents_first: bool) -> Result<(LoadResult, LoadResult)> {
-        // Full-page writes follow every checkpoint, so runs are comparable only if each begins with a
-        // checkpoint.
+        // Begin every run with a checkpoint, so that all runs have the same share of full-page writes.
         self.checkpoint_all().await?;
         let with_agents = self.pair.member(&self.primary)?.address;
         let (mut agents, mut bare) = (LoadSamples::default(), LoadSamples::default());
@@ -143,9 +138,8 @@ impl OverheadBench {
         Ok((agents.aggregate(clients), bare.aggregate(clients)))
     }
 
-    /// Gives all four servers a stock of WAL files to recycle, as a server has after it has run for a while.
-    /// Without it, some commits would wait while PostgreSQL fills a new file with zeros, which adds noise to
-    /// the results.
+    /// Gives all four servers WAL files to recycle, as a long-running server has. Otherwise some commits
+    /// would wait while PostgreSQL fills a new file with zeros, which adds noise to the results.
     async fn preallocate_wal(&self) -> Result<()> {
         for primary in [&self.pair.member(&self.primary)?.layout, self.bare.primary()] {
             let session = Session::open(primary, HANG_TIMEOUT).await?;
@@ -157,8 +151,7 @@ impl OverheadBench {
         self.checkpoint_all().await
     }
 
-    /// Checkpoints all four servers. The standbys go last, because a restartpoint needs the primary's
-    /// checkpoint.
+    /// Checkpoints all four servers, standbys last, because a restartpoint needs a checkpoint of the primary.
     async fn checkpoint_all(&self) -> Result<()> {
         let standby = &self.pair.standby(&self.primary)?.layout;
         let primary = &self.pair.member(&self.primary)?.layout;

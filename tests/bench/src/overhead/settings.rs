@@ -20,7 +20,6 @@ const MAY_DIFFER: [&str; 9] = [
     "primary_slot_name",
 ];
 
-/// Returns the effective settings by name.
 pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
     let session = Session::open(layout, QUERY_TIMEOUT).await?;
     let sql = "SELECT name, setting FROM pg_settings WHERE context <> 'internal' AND source NOT IN ('client', 'session')";

@@ -23,7 +23,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The name of the Lease for leader election, and of its Role and RoleBinding.
 const LEASE: &str = "matriarch-operator";
 
-/// Starts operator processes.
 pub(super) struct OperatorLauncher {
     program: PathBuf,
     namespace: String,
@@ -109,8 +108,7 @@ impl MeasuredOperator {
             .await
     }
 
-    /// Returns the time from the operator's start until it applied each cluster's last object, the
-    /// StatefulSet.
+    /// The time from the operator's start until it applied every cluster's StatefulSet (applied last).
     pub(super) async fn wait_until_applied(&self, clusters: u32) -> Result<Duration> {
         let timeout = HANG_TIMEOUT + Duration::from_secs(u64::from(clusters) * 2);
         self.until("to apply everything", timeout, |metrics| {
@@ -127,8 +125,7 @@ impl MeasuredOperator {
         done: impl Fn(&OperatorMetrics) -> Result<bool>,
     ) -> Result<Duration> {
         loop {
-            // Errors are expected at first: the operator is not listening yet, or some metrics are still
-            // missing.
+            // Errors are expected until the operator listens and has registered all its metrics.
             let seen = self.metrics().await.and_then(|metrics| done(&metrics));
             if matches!(seen, Ok(true)) {
                 return Ok(self.started.elapsed());

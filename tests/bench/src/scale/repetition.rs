@@ -1,5 +1,4 @@
-//! One repetition: starts a new operator, lets it reconcile all clusters, measures it idle, then edits
-//! clusters.
+//! One repetition: measures a new operator during its first reconciles, while idle, and during edits.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,7 @@
-//! Creates clusters whose agents are simulated: ready pods, a leader in the record, routes, and a Lease that
-//! is renewed.
+//! Creates clusters and simulates their agents: ready pods, a leader in the record, routes, Lease renewals.
 //!
-//! While a cluster forms, the fake agents of the operator tests write for its members. Once it is healthy,
-//! the only write is the renewal of the record every ten seconds, as in a real cluster.
+//! Until a cluster is healthy, the fake agents of the operator tests act as its members. After that, the only
+//! write is the renewal of the record every ten seconds, as in a real cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,8 +21,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const AT_ONCE: usize = 8;
 /// The pause between two steps of a cluster's fake agents.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
-/// How long one cluster may take to form. The controller manager creates only twenty objects a second in
-/// total.
+/// The timeout is long because the controller manager creates only twenty objects a second for all clusters.
 const FORM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The simulated clusters. Dropping this stops the renewals.

@@ -21,8 +21,7 @@ use crate::observer::observation::Observations;
 /// Where the logs are, the HTTP port, and how the run ends.
 #[derive(Args)]
 pub(crate) struct RunOptions {
-    /// The directory of the logs, with one file per writer, reader and observer. It is created if it is
-    /// missing.
+    /// The directory of the logs (one file per writer, reader and observer). It is created if missing.
     #[arg(long, default_value = "/log")]
     log_dir: PathBuf,
     /// When to fsync a log: `never` (lines survive a crash of this program, but not of the machine), `each`

@@ -1,7 +1,6 @@
 //! The log of an observer, in which consecutive equal observations of a member are merged into one *run*.
 //!
-//! A run is written to the file when it ends, and at least once a second, so a crash loses at most one
-//! second.
+//! A run is written to the file when it ends and at least once a second, so a crash loses at most a second.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

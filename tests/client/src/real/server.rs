@@ -72,7 +72,6 @@ impl ThrowawayServer {
         server
     }
 
-    /// The URL of the database `app` for the role of that name.
     pub(super) fn url(&self) -> String {
         format!("postgres://app@127.0.0.1:{}/app", self.port)
     }
@@ -125,7 +124,7 @@ impl Drop for ThrowawayServer {
     }
 }
 
-/// The user and group to run PostgreSQL as if the tests run as root, which PostgreSQL refuses.
+/// The user and group for PostgreSQL if the tests run as root, because PostgreSQL refuses to run as root.
 fn unprivileged() -> Option<(u32, u32)> {
     if !rustix::process::getuid().is_root() {
         return None;

@@ -56,8 +56,7 @@ pub(crate) async fn ledger(session: &ClientSession, table: &str) -> Result<Ledge
     Ok(Ledger { accounts: row.try_get(0)?, sum: row.try_get(1)?, off: row.try_get(2)? })
 }
 
-/// Reads the length of each list by ID, and all appends. `writers` maps a writer's name to the index of its
-/// log.
+/// Reads all list lengths by ID, and all appends. `writers` maps a writer's name to the index of its log.
 pub(crate) async fn lists(
     session: &ClientSession,
     table: &str,

@@ -41,8 +41,7 @@ pub(crate) struct Summary {
     pub(crate) from_primary: u64,
 }
 
-/// Summarizes the attempts that ended in the window from `from` to `until`. A gap that is still open ends at
-/// `until`.
+/// Summarizes the attempts that ended in the window `from..=until`. A gap that is still open ends at `until`.
 pub(crate) fn summarize(
     identity: &WriterIdentity,
     attempts: &[LoggedAttempt],

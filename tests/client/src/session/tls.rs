@@ -1,5 +1,4 @@
-//! Connects tokio-postgres to rustls. The certificate and the host name are always verified, as with
-//! `verify-full`.
+//! Connects tokio-postgres to rustls. Always verifies the certificate and the host name, like `verify-full`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,8 +15,7 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The CA certificates in a PEM file. As in libpq, each connection rereads it, because a mounted Secret can
-/// change.
+/// A PEM file of CA certificates. As in libpq, each connection rereads it, since a mounted Secret can change.
 #[derive(Clone)]
 pub(crate) struct CaFile {
     file: PathBuf,

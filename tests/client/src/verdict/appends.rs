@@ -2,7 +2,7 @@
 //! acknowledged position. If append A was acknowledged before B began, A must precede B.
 //!
 //! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take
-//! effect at any time after it began, so it can be too early but never too late.
+//! effect at any time after it began, so no position in the list is too late for it.
 
 use std::collections::BTreeMap;
 
@@ -82,8 +82,7 @@ fn count_holes(lengths: &BTreeMap<i32, i64>, entries: &[StoredAppend]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Finds reordered appends. Walks each list backward, tracking the earliest acknowledgment of the later
-/// entries.
+/// Walks each list backward, and tracks the earliest acknowledgment among the entries already visited.
 fn find_reordered(logs: &[&WriterLog], entries: &[StoredAppend], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()

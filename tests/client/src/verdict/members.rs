@@ -1,5 +1,4 @@
-//! Checks that two members never acknowledge writes at once, and that no member does so after it was
-//! superseded.
+//! Checks that two members never acknowledge writes at once, and that a superseded member acknowledges none.
 //!
 //! Every promotion starts a new timeline, so a timeline identifies the term of one primary. An acknowledged
 //! attempt is stale if it *began* after another member had acknowledged on a later timeline. Two members
@@ -18,8 +17,8 @@ use crate::outcome::AttemptOutcome;
 
 /// The period in which a member was certainly active.
 ///
-/// Each event happened somewhere within a request, so the period runs from the earliest end to the latest
-/// beginning.
+/// An event is an acknowledgment or an observation. Its exact time between request and response is unknown,
+/// so the span runs from the earliest response to the latest request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first_ended: u64,
@@ -170,7 +169,7 @@ mod tests {
             attempt(3, AttemptOutcome::Error, 20),
             acknowledged(4, 30, 1, 3),
         ]);
-        // This attempt began before the other member acknowledged, so it may have been committed before that.
+        // This attempt began before member 2's first acknowledgment, so it is not stale.
         let slow = log([crate::attempt::LoggedAttempt { ended: 12_000, ..acknowledged(1, 9, 1, 1) }]);
         let (members, verdicts) = judged(&[&one, &slow], 0);
         assert!(

@@ -1,8 +1,8 @@
 //! Searches the observations for two members that were out of recovery at once.
 //!
-//! On the same timeline this is a violation, because a promotion always starts a new one. On different
-//! timelines it is only reported: an isolated member stays out of recovery until it is fenced, and is
-//! harmless as long as it acknowledges nothing. [`super::members`] checks the acknowledgments.
+//! Two primaries on the same timeline are a violation, because a promotion always starts a new timeline. Two
+//! primaries on different timelines are only reported: an isolated member stays out of recovery until it is
+//! fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks the acknowledgments.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
-//! Checks that each transfer was applied atomically and at most once, and that the total of all accounts is
-//! unchanged.
+//! Checks that each transfer was atomic and applied at most once, and that the total balance is unchanged.
 
 use std::collections::BTreeMap;
 

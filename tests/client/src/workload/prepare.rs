@@ -41,8 +41,7 @@ async fn try_prepare(
         for statement in statements(*workload, table, *size) {
             match session.run(&statement, &[]).await {
                 Ok(_) => {}
-                // `IF NOT EXISTS` fails with a unique violation if another client creates the table
-                // concurrently.
+                // `IF NOT EXISTS` raises a unique violation if two clients create a table at once.
                 Err(Failure::Answered(error)) if error.code().is_some_and(|code| code.code() == "23505") => {}
                 Err(failure) => anyhow::bail!("{}", failure.text()),
             }

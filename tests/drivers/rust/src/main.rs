@@ -1,4 +1,4 @@
-//! Connects with tokio-postgres and sqlx, or writes through sqlx's pool. `run.sh` describes the argument and output.
+//! Connects with tokio-postgres and sqlx, or writes through sqlx's pool. See `run.sh` for the usage.
 
 mod pools;
 mod secret;

@@ -1,4 +1,4 @@
-//! Writes through a pool of sqlx while the primary changes. See `run.sh` for the output.
+//! Writes through an sqlx pool while the primary changes. See `run.sh` for the output.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ const AFTERWARDS: u32 = 50;
 const BOUND: Duration = Duration::from_mins(3);
 const RETRIED: [&str; 5] = ["25006", "28000", "57P01", "57P02", "57P03"];
 
-/// Takes the name of the pool and the key of the request, and answers with the server's address.
+/// Inserts a pool's name and a request's key, and returns the server's address.
 const WRITE: &str = "with written as (insert into pool_writes values ($1, $2) on conflict do nothing) \
                      select host(inet_server_addr())";
 

@@ -4,12 +4,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-/// The file of a key.
 pub(crate) fn file(key: &str) -> Result<PathBuf> {
     Ok(PathBuf::from(std::env::var_os("SECRET").context("SECRET is not set")?).join(key))
 }
 
-/// The value of a key.
 pub(crate) fn read(key: &str) -> Result<String> {
     std::fs::read_to_string(file(key)?).with_context(|| format!("read {key}"))
 }

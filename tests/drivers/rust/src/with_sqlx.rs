@@ -1,4 +1,4 @@
-//! sqlx: options from a URI, from separate settings or from libpq's environment variables.
+//! Connects with sqlx, using a URI, separate settings or libpq's environment variables.
 
 use anyhow::Result;
 use sqlx::postgres::{PgConnectOptions, PgPool, PgSslMode};

@@ -1,4 +1,4 @@
-//! tokio-postgres leaves TLS to a connector. This one uses rustls, which always verifies the certificate.
+//! Connects with tokio-postgres. TLS comes from a rustls connector, which always verifies the certificate.
 
 use anyhow::Result;
 use rustls::pki_types::CertificateDer;
