@@ -80,7 +80,7 @@ pub(crate) fn house_rules(tree: &Path) -> Vec<(&'static str, Result<Vec<String>>
         ("files of at most 600 lines without tests", long_files(tree)),
         ("a main.rs of at most 40 lines", long_mains(tree)),
         ("every module says what it is for", undocumented(tree)),
-        ("names without Manager, Helper or Utils", empty_names(tree)),
+        ("names without Manager, Helper or Utils", vague_names(tree)),
     ]
 }
 
@@ -156,7 +156,7 @@ fn undocumented(tree: &Path) -> Result<Vec<String>> {
     Ok(offenders)
 }
 
-fn empty_names(tree: &Path) -> Result<Vec<String>> {
+fn vague_names(tree: &Path) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
     for file in all_sources(tree)? {
         for line in read(&file)?.lines() {

@@ -31,7 +31,7 @@ impl TestProgram {
     }
 
     /// Like [`Self::command`], but inside the root file system of one major version of PostgreSQL.
-    pub(crate) fn beside(&self, servers: &ServerRoot) -> Result<Command> {
+    pub(crate) fn command_inside(&self, servers: &ServerRoot) -> Result<Command> {
         let mut runner = servers.runner()?;
         runner.arg(&self.path);
         Ok(self.in_its_directory(runner))

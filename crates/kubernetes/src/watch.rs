@@ -7,12 +7,8 @@
 //!
 //! Only a complete list or a deletion event makes an object `Missing`, never an error or the end of a watch.
 
-use crate::{
-    call::{Object, bounded},
-    clock::boottime,
-};
+use crate::call::{Object, bounded};
 use futures::{StreamExt, TryStreamExt};
-use ha::Instant;
 use kube::{
     Api, Client,
     api::{ListParams, WatchEvent, WatchParams},
@@ -49,15 +45,13 @@ pub enum Lookup<K> {
 pub struct WatchState<K> {
     /// The objects by name; `None` until the first list is complete.
     pub objects: Option<Arc<BTreeMap<String, Arc<K>>>>,
-    /// The time of the last successful answer on this watch.
-    pub last_contact: Option<Instant>,
-    /// The error that occurred since the last contact, if any.
+    /// The error that occurred since the last successful response, if any.
     pub problem: Option<Arc<str>>,
 }
 
 impl<K> Default for WatchState<K> {
     fn default() -> Self {
-        Self { objects: None, last_contact: None, problem: None }
+        Self { objects: None, problem: None }
     }
 }
 
@@ -103,7 +97,7 @@ impl<K: Object> Watch<K> {
         self.seen.borrow().clone()
     }
 
-    /// Returns a receiver that is notified of changed objects and errors, but not of a new `last_contact`.
+    /// Returns a receiver that is notified of changed objects and errors.
     pub fn subscribe(&self) -> watch::Receiver<WatchState<K>> {
         self.seen.clone()
     }
@@ -170,7 +164,6 @@ async fn list_objects<K: Object>(
         Selection::Name(name) => ListParams::default().fields(&format!("metadata.name={name}")),
         Selection::Labels(labels) => ListParams::default().labels(labels),
     };
-    let started = boottime();
     let list = bounded("list", timeout, api.list(&params))
         .await
         .map_err(|error| WatchFailure::new(&error.message(), None))?;
@@ -181,7 +174,7 @@ async fn list_objects<K: Object>(
         .filter_map(|object| Some((object.meta().name.clone()?, Arc::new(object))))
         .collect();
     sender.send_modify(|seen| {
-        *seen = WatchState { objects: Some(Arc::new(objects)), last_contact: Some(started), problem: None };
+        *seen = WatchState { objects: Some(Arc::new(objects)), problem: None };
     });
     version
         .filter(|version| !version.is_empty())
@@ -205,7 +198,7 @@ async fn receive_events<K: Object>(
     let stream = bounded("watch", limit, api.watch(&params, &version))
         .await
         .map_err(|error| WatchFailure::new(&error.message(), Some(version.clone())))?;
-    record_contact(sender);
+    clear_problem(sender);
     let mut stream = stream.into_stream().boxed();
     loop {
         let event = match tokio::time::timeout(limit, stream.next()).await {
@@ -223,7 +216,7 @@ async fn receive_events<K: Object>(
             WatchEvent::Deleted(object) => (object, false),
             WatchEvent::Bookmark(bookmark) => {
                 version = bookmark.metadata.resource_version;
-                record_contact(sender);
+                clear_problem(sender);
                 continue;
             }
             WatchEvent::Error(status) => {
@@ -242,18 +235,14 @@ async fn receive_events<K: Object>(
             } else {
                 objects.remove(&name);
             }
-            seen.last_contact = Some(boottime());
             seen.problem = None;
         });
     }
 }
 
-/// Records that the API server has answered. Notifies receivers only if this ends an error.
-fn record_contact<K>(sender: &watch::Sender<WatchState<K>>) {
-    sender.send_if_modified(|seen| {
-        seen.last_contact = Some(boottime());
-        seen.problem.take().is_some()
-    });
+/// Notifies receivers only if there was a problem, so that bookmarks do not wake them.
+fn clear_problem<K>(sender: &watch::Sender<WatchState<K>>) {
+    sender.send_if_modified(|seen| seen.problem.take().is_some());
 }
 
 #[cfg(test)]
@@ -315,7 +304,6 @@ mod tests {
         assert_eq!(watch.state().lookup("pg"), Lookup::Unknown);
         until(&watch, has_value("b")).await;
         until(&watch, |lookup| *lookup == Lookup::Missing).await;
-        assert!(watch.state().last_contact.is_some());
         let requests = log.lock().unwrap();
         assert!(
             requests.iter().all(|request| request.query.contains("fieldSelector=metadata.name%3Dpg")),

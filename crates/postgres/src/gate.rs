@@ -20,7 +20,7 @@ use crate::settings::{GateState, ServerSettings, ServerSettingsError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum GateError {
-    #[error("the settings ask for another position of the gate")]
+    #[error("the settings do not have the requested state of the gate")]
     WrongState,
     #[error("cannot write the gate")]
     Settings(#[from] ServerSettingsError),

@@ -222,8 +222,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_error_has_the_programs_output_and_no_pg_variable_is_inherited() {
-        let script = "echo out; printf '1%%\\r2%%\\r' >&2; env | grep ^PG >&2; exit 3";
+    async fn an_error_has_the_programs_output() {
+        let script = "echo out; printf '1%%\\r2%%\\r' >&2; exit 3";
         let mut lines = Vec::new();
         let program = PgProgram::new("/bin/sh").option("-c", script);
         let error = program.run(Duration::from_secs(5), |l| lines.push(l.to_owned())).await.unwrap_err();

@@ -232,7 +232,7 @@ async fn end_of_backlog(
     received: Option<Lsn>,
 ) -> Result<Position, SealError> {
     // The last received WAL is on the replayed timeline, unless there are files of a later one.
-    let later = reader.later_timelines(replayed).map_err(SealError::Processes)?;
+    let later = reader.later_timelines(replayed).map_err(WalReadError::Files)?;
     if let Some(lsn) = received.filter(|received| *received > replayed.lsn && later.is_empty())
         && let Some(end) = reader.end_near(Position { lsn, ..replayed }, BACKLOG_READ_PATIENCE).await?
     {
@@ -271,7 +271,7 @@ async fn find_unreplayed(
     if let Some(record) = reader.record_at_or_after(position, timeout).await? {
         return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..position })));
     }
-    for timeline in reader.later_timelines(position).map_err(SealError::Processes)? {
+    for timeline in reader.later_timelines(position).map_err(WalReadError::Files)? {
         let later = Position { timeline, lsn: position.lsn };
         if let Some(record) = reader.record_at_or_after(later, timeout).await? {
             return Ok(Some(Unreplayed::Record(Position { lsn: record.start, ..later })));

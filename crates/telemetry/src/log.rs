@@ -34,7 +34,7 @@ fn filter() -> EnvFilter {
             Ok(filter) => return filter,
             Err(error) => {
                 let error = crate::report(&error);
-                eprintln!("{variable}={text:?} is not a log filter ({error}); using {DEFAULT_FILTER:?}");
+                eprintln!("{variable}={text:?} is not a log filter ({error}), so it is ignored");
             }
         }
     }

@@ -27,11 +27,9 @@ mod suite;
 mod test_cluster;
 mod writer;
 
-use std::process::ExitCode;
-
 use agent_tests::{api_server, member, objects, scratch, steps, under_test};
 
-fn main() -> ExitCode {
+fn main() -> std::process::ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("supervise" | "run") => under_test::main(),
         Some("full") => full_volumes::main(),

@@ -76,7 +76,7 @@ pub enum Operation {
 impl fmt::Display for WantedNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Alone => f.write_str("nobody is waited for"),
+            Self::Alone => f.write_str("commits wait for no standby"),
             Self::Nobody => f.write_str("a stranger is waited for"),
             Self::Any(acks, members) => write!(f, "{acks} of {members:?}"),
         }

@@ -187,7 +187,7 @@ fn check_mutations() -> Result<ExitCode> {
     println!();
     if wrong.is_empty() {
         println!(
-            "{caught} rules are missed when they are off; the others serve progress or redundancy, or another rule stands behind them"
+            "{caught} rules cause a violation when they are off; the others serve progress, or another rule backs them up"
         );
         Ok(ExitCode::SUCCESS)
     } else {

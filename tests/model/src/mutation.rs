@@ -107,13 +107,13 @@ impl ModelMutation {
         },
         Self {
             name: "names-from-show",
-            what: "names are believed before every process uses them (7a)",
+            what: "standby names count before every process uses them (§4 step 7a)",
             bound: Some("two"),
             switch: |_, w| w.names_surely_in_force = false,
         },
         Self {
             name: "no-pre-vote",
-            what: "a lonely suspicion seals (§4 step 2): progress",
+            what: "a member seals on its own suspicion alone (§4 step 2): progress",
             bound: None,
             switch: |r, _| r.switch_off(Rule::PreVote),
         },

@@ -203,7 +203,7 @@ impl Mutation {
         safety("seal-in-memory", "a seal does not survive a restart (I3)", |_, w| w.seal_durable = false),
         safety(
             "end-from-a-hint",
-            "a startup process that sleeps is taken for the end of the log (P8)",
+            "a sleeping startup process counts as proof of the end of the log (P8)",
             |_, w| w.measure_end = false,
         ),
         safety("reply-before-flush", "a standby acknowledges what it has only received (I1)", |_, w| {
@@ -211,7 +211,7 @@ impl Mutation {
         }),
         safety(
             "same-incarnation",
-            "an empty volume keeps the name of the lost one, so application name and slot too (I3, I10)",
+            "an empty volume reuses the incarnation of the lost one, and so its application name and slot (I3, I10)",
             |_, w| w.new_incarnation = false,
         )
         .focused(&["volume"]),
@@ -235,7 +235,7 @@ impl Mutation {
         .focused(&["record"]),
         safety(
             "deaf-to-newer-writes",
-            "a record is swapped on although a peer has seen a later write (§2): its own memory stands behind it",
+            "a member swaps although a peer has seen a later write (§2); its own memory of the record is the backup rule",
             |r, _| r.switch_off(Rule::HeardGeneration),
         )
         .focused(&["record"])
@@ -275,13 +275,13 @@ impl Mutation {
         .in_asynchronous_mode(),
         safety(
             "lead-on-without-lock",
-            "a later life leads on although an older one may still run elsewhere (§2)",
+            "a later life keeps leading although an older one may still run elsewhere (§2)",
             |r, _| r.switch_off(Rule::LeadOnNeedsLock),
         )
         .focused(&["force"]),
         safety(
             "vouch-for-older-life",
-            "a former leader's seal stands for its terms although an older life may still lead (§2)",
+            "a former leader's seal counts for its terms although an older life may still lead (§2)",
             |r, _| r.switch_off(Rule::DoubtOlderLives),
         )
         .focused(&["force"]),
@@ -294,7 +294,7 @@ impl Mutation {
         .standing_still(),
         safety(
             "initialise-again",
-            "a record that says that the cluster never had data is believed beside a member's data (K15): its own memory of the record stands before it",
+            "a member with data believes a record of an uninitialised cluster (K15); its own memory of the record is the backup rule",
             |r, _| r.switch_off(Rule::InitialiseOnlyUninitialised),
         )
         .focused(&["record", "controller"])
@@ -325,7 +325,7 @@ impl Mutation {
             "the gate opens before the next transaction id was read (I13)",
             |r, _| r.switch_off(Rule::GateAfterFenceXid),
         ),
-        safety("names-from-show", "names are believed before every process uses them (7a)", |_, w| {
+        safety("names-from-show", "standby names count before every process uses them (§4 step 7a)", |_, w| {
             w.names_surely_in_force = false;
         }),
         safety(
@@ -335,7 +335,7 @@ impl Mutation {
         ),
         safety(
             "names-of-kept-record",
-            "a leader that has not read the record sets the names of one kept from earlier (I9): none is older than its names, which are set when it is kept",
+            "a leader sets standby names from its stored copy of the record without a fresh read (I9); storing the copy first is the backup rule",
             |r, _| r.switch_off(Rule::NamesOfReadRecord),
         )
         .focused(&["change", "leave", "pod"])
@@ -370,7 +370,7 @@ impl Mutation {
         ),
         safety(
             "planted-files-left",
-            "files of a promotion that came to nothing stay (P11): the member cannot stream",
+            "the history files of an abandoned promotion stay (P11): the member cannot stream",
             |_, w| w.remove_planted = false,
         )
         .focused(&["promotion"])
@@ -433,7 +433,7 @@ impl Mutation {
         .in_asynchronous_mode(),
         safety(
             "lease-renewed-meanwhile",
-            "a lease that had ended when a member sealed itself is not looked at again when it wins (§5)",
+            "a lease that had ended when a member sealed itself is not checked again when it wins (§5)",
             |r, _| r.switch_off(Rule::LeaseAtWin),
         )
         .focused(&["blind"])
@@ -447,14 +447,14 @@ impl Mutation {
         .in_asynchronous_mode(),
         safety(
             "grant-forgotten",
-            "who has confirmed the holder of a lease elects another one as soon as that is over (§5)",
+            "a member that has confirmed the leader elects another one as soon as the lease ends (§5)",
             |r, _| r.switch_off(Rule::KeepGrant),
         )
         .focused(&["outlast"])
         .in_asynchronous_mode(),
         safety(
             "lag-not-known",
-            "who does not know how much it lacks wins against the holder of a lease (§1.2)",
+            "a member with unknown lag wins in asynchronous mode (§1.2)",
             |r, _| r.switch_off(Rule::LagIsKnown),
         )
         .focused(&["wishes", "laggard"])
@@ -468,7 +468,7 @@ impl Mutation {
         .in_asynchronous_mode(),
         safety(
             "wall-clock",
-            "deadlines rest on the wall clock, which somebody sets (§5)",
+            "deadlines use the wall clock, which can be changed (§5)",
             |_, w| w.boottime = false,
         )
         .focused(&["clock", "partition"])
@@ -499,13 +499,13 @@ impl Mutation {
         .focused(&["deletion"]),
         safety(
             "rebuild-while-writing",
-            "a member says what it keeps of a lost record while it writes to it, or has not missed it itself (§2)",
+            "a member reports its copy of a lost record while it has a write in flight, or before it has noticed the loss (§2)",
             |_, w| w.rebuild_closed = false,
         )
         .focused(&["deletion"]),
         safety(
             "rebuild-anew",
-            "a lost record is created from what was kept before it was put back, written and deleted again (§2)",
+            "a record that was lost twice is restored from copies taken after the first loss (§2)",
             |_, w| w.rebuild_in_place = false,
         )
         .focused(&["deletion"]),
@@ -515,7 +515,7 @@ impl Mutation {
             |_, w| w.keep_before_names = false,
         )
         .focused(&["unkept"]),
-        safety("no-pre-vote", "a lonely suspicion seals (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
+        safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])
             .serving(Serves::Progress(Cost::Epochs)),
         safety("add-silent-members", "members that do not stream are added (§6)", |r, _| {

@@ -18,9 +18,9 @@ pub(super) const MEMBER: &[Justification] = &[
     reason(
         "leases: get, list, watch, update",
         "The Lease says who leads. Members elect a leader by changing it.",
-        "Nothing: whoever takes over a member can disturb the elections of its own cluster.",
+        "Nothing: an attacker who controls a member can disturb the elections of its own cluster.",
     ),
-    reason("configmaps: get, list, watch", "Settings that the operator makes of the spec.", ""),
+    reason("configmaps: get, list, watch", "The settings that the operator derives from the spec.", ""),
     reason(
         "secrets: get, list, watch",
         "Passwords to apply, and the member's certificates.",
@@ -33,35 +33,35 @@ pub(super) const MEMBER: &[Justification] = &[
     ),
     reason(
         "endpointslices: get, list, watch, update",
-        "The leader says where the Services of the cluster lead.",
+        "The leader sets the endpoints of the cluster's Services.",
         "Policy: a slice stays with its Service and its PostgresCluster. Its addresses are not checked.",
     ),
     reason(
         "endpointslices: create",
-        "The leader makes a deleted slice again.",
+        "The leader recreates a deleted slice.",
         "Policy: only with the names in the line above.",
     ),
     reason(
         "postgresclusters/status: get, patch",
-        "Who leads, and how each member is.",
-        "The operator takes no name of an image from it.",
+        "The leader reports itself and the state of each member.",
+        "The operator never takes an image name from the status.",
     ),
     reason(
         "events: create, patch",
-        "Elections, and what people should know of a member.",
+        "Events about elections and problems of a member.",
         "Policy: only about its own PostgresCluster.",
     ),
     reason(
         "secrets: get",
         "Only with `spec.backup`: the key of the backups, and the other Secrets that its repositories name.",
-        "Nothing: whoever takes over a member can read and delete what these credentials reach. Give each cluster its own, and let the bucket keep old versions.",
+        "Nothing: an attacker who controls a member can read and delete what these credentials reach. Give each cluster its own, and let the bucket keep old versions.",
     ),
 ];
 
 pub(super) const OPERATOR: &[Justification] = &[
     reason(
         "postgresclusters, postgresroles, postgresdatabases: get, list, watch, patch",
-        "What people ask for, and finalizers that order a deletion.",
+        "Reads the specs, and sets the finalizers that order a deletion.",
         "Policy: neither spec nor annotations change.",
     ),
     reason(
@@ -76,7 +76,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "postgresclusters/status, postgresroles/status, postgresdatabases/status, postgresbackups/status: get, patch",
-        "Conditions, and what has become of backups.",
+        "Conditions, and the results of backups.",
         "",
     ),
     reason(
@@ -107,7 +107,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "leases: get, list, watch, create, update, patch, delete",
-        "The Lease of each cluster. `update` also puts a lost one back.",
+        "The Lease of each cluster. `update` also restores a lost one.",
         "Policy: only of a cluster, and its own.",
     ),
     reason(
@@ -118,7 +118,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "endpoints: get, delete",
-        "Removes what Kubernetes made of a selector that somebody gave to a cluster's Service.",
+        "Removes the Endpoints that Kubernetes creates when a user adds a selector to a cluster's Service.",
         "",
     ),
     reason(
@@ -128,7 +128,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "networkpolicies: get, list, watch, create, patch, delete",
-        "Keeps strangers off the ports between members.",
+        "Keeps other pods away from the members' internal ports.",
         "Policy: only of a cluster.",
     ),
     reason(
@@ -138,7 +138,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "events: create, patch, list",
-        "What people should know, and why Kubernetes does not start a pod.",
+        "Writes Events, and reads why Kubernetes does not start a pod.",
         "Policy: writes only those about its own resources.",
     ),
     reason(

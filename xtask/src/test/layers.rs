@@ -140,7 +140,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
         println!("== PostgreSQL {}", servers.major);
         let started = Instant::now();
         let whole = all || only.is_some() || images::is_oldest_or_newest(servers.major);
-        let mut tests = facts.beside(&servers)?;
+        let mut tests = facts.command_inside(&servers)?;
         tests.args(if whole || !chosen.is_empty() { &chosen[..] } else { &VERSION_DEPENDENT[..] });
         tests.env("RUST_TEST_THREADS", SERVER_TEST_THREADS);
         if all {
@@ -154,7 +154,7 @@ pub(super) fn postgres(all: bool, only: Option<u8>, names: &[String]) -> Result<
             counts += counts::run_tests(differential::command(&servers, &[])?)?;
         }
         if servers.major == AGENT_MAJOR && chosen.is_empty() {
-            let mut judge = compile_test(&["--bin", "matriarch-client"])?.beside(&servers)?;
+            let mut judge = compile_test(&["--bin", "matriarch-client"])?.command_inside(&servers)?;
             judge.arg("real::");
             counts += counts::run_tests(judge)?;
         }

@@ -48,7 +48,7 @@ impl WalRetention {
     }
 
     /// How much WAL may be kept for absent standbys and for an archive that cannot be reached.
-    pub fn for_the_absent(self) -> u64 {
+    pub fn limit_for_absent_members(self) -> u64 {
         self.max_slot_wal_keep_size
     }
 

@@ -194,7 +194,7 @@ pub(crate) fn append_to(file: &Path) -> Result<File> {
         }
         Ok::<_, std::io::Error>(opened)
     };
-    open().with_context(|| format!("open {} for lines to come", file.display()))
+    open().with_context(|| format!("open {} for appending", file.display()))
 }
 
 /// Appends a line and flushes it to disk.

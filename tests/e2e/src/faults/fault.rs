@@ -159,7 +159,7 @@ impl FaultSequence {
     pub(crate) fn about(self) -> String {
         match self.then {
             None => self.first.about().to_owned(),
-            Some(then) => format!("{}; then, of who leads: {}", self.first.about(), then.about()),
+            Some(then) => format!("{}; then, on the new leader: {}", self.first.about(), then.about()),
         }
     }
 

@@ -54,7 +54,7 @@ async fn k3_a_slice_is_emptied_when_its_pod_is_gone() {
 
 #[tokio::test]
 async fn members_choose_a_primary_before_the_operator_does_anything() {
-    let (world, operator) = routed_cluster("respite", 3).await;
+    let (world, operator) = routed_cluster("election-pause", 3).await;
     let deleted = Instant::now();
     world.delete(&world::POD, "pg-0").await;
     world.edit("pg", json!({"postgres": {"parameters": {"work_mem": "8MB"}}})).await;

@@ -77,7 +77,7 @@ async fn run_backup_step(
 ) -> anyhow::Result<Duration> {
     let repository = repository::open_own(context, destination, "backup", None).await?;
     let info = repository.info().await?;
-    let has_gap = gaps::forget_if_closed(context, destination, &info);
+    let has_gap = gaps::recheck_gap(context, destination, &info);
     let (history, size) = (History::load(&context.layout.wal(), timeline)?, context.segment_size().await?);
     let is_abandoned = info
         .last_backup()

@@ -61,7 +61,8 @@ pub(super) async fn record(context: &Context, destination: &Destination, segment
     }
 }
 
-pub(super) fn forget_if_closed(context: &Context, destination: &Destination, info: &Info) -> bool {
+/// Forgets the repository's gap if a backup has closed it. Returns whether a gap remains.
+pub(super) fn recheck_gap(context: &Context, destination: &Destination, info: &Info) -> bool {
     let mut gaps = context.archiving.gaps();
     gaps.retain(|repository, gap| repository != destination.name() || !is_closed(gap, info));
     gaps.contains_key(destination.name())

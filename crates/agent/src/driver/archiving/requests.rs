@@ -123,7 +123,7 @@ async fn is_backlog_too_large(context: &Context, advances: bool) -> bool {
     let Ok(Ok(waiting)) = tokio::task::spawn_blocking(move || waiting_files(&layout)).await else {
         return false;
     };
-    let share = retention.for_the_absent();
+    let share = retention.limit_for_absent_members();
     let limit = if advances { share + share / 2 } else { share };
     u64::try_from(waiting.len()).unwrap_or(u64::MAX).saturating_mul(size.bytes()) > limit
 }

@@ -25,10 +25,7 @@ impl RestorePlan {
         let target = wanted.target.clone().unwrap_or_default();
         let newest = info.newest_timeline().context("the repository has no archive of this cluster")?;
         let timeline = target.timeline.unwrap_or(newest);
-        ensure!(
-            timeline <= newest,
-            "target.timeline: the newest one of which anything was archived is {newest}"
-        );
+        ensure!(timeline <= newest, "target.timeline: the newest archived timeline is {newest}");
         if let Some(time) = &target.time {
             ensure!(time.0 <= now, "target.time is in the future; now it is {now}");
         }
@@ -196,10 +193,7 @@ mod tests {
         let earlier = RestoreTarget { timeline: Some(2), ..RestoreTarget::default() };
         assert_eq!(plan(earlier).unwrap().timeline, 2);
         let later = RestoreTarget { timeline: Some(5), ..RestoreTarget::default() };
-        assert_eq!(
-            plan(later).unwrap_err(),
-            "target.timeline: the newest one of which anything was archived is 4"
-        );
+        assert_eq!(plan(later).unwrap_err(), "target.timeline: the newest archived timeline is 4");
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(super) async fn recover(
             replay(context, binaries, NO_ARCHIVE, &[timeline]).await?
         }
         Err(_) if is_target_missing(context) => bail!(
-            "target: the archive ends before it was found; correct it, or name an earlier backup than {} in backup",
+            "target: the archive ends before the target; correct the target, or set backup to one older than {}",
             plan.backup
         ),
         replayed => replayed?,
