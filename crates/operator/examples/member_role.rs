@@ -1,5 +1,4 @@
-//! Prints the rules of the members' Role for a cluster named `pg` that has backups. `cargo xtask rights`
-//! reads the output.
+//! Prints for `cargo xtask rights` the rules of the members' Role in a cluster `pg` with backups.
 
 use anyhow::Context as _;
 use operator::{

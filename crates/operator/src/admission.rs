@@ -1,5 +1,5 @@
 //! Interprets the messages with which the API server refuses a pod. Pod Security, quotas, limit ranges and
-//! most webhooks check pods, so they do not refuse the StatefulSet that creates them.
+//! most webhooks check only pods, so the StatefulSet is accepted and its pods are refused later.
 
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
@@ -68,8 +68,7 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
             .and_then(|Quantity(text)| parse_quantity(text))
             .unwrap_or_default()
     };
-    // An init container with a restart policy is a sidecar, which runs at the same time as the main
-    // containers.
+    // An init container with a restart policy is a sidecar and runs alongside the main containers.
     let (beside, before): (Vec<&Container>, Vec<_>) =
         spec.init_containers.iter().flatten().partition(|one| one.restart_policy.is_some());
     let together = spec.containers.iter().chain(beside).map(of_container).sum::<f64>();

@@ -1,9 +1,9 @@
 //! Step 4: writes the desired state, in an order that is safe to interrupt after any write.
 //!
 //! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
-//! The record (on the Lease) must exist before the first volume, because a volume without a record is treated
-//! as a lost record. `write_objects` destructures without `..`, so forgetting to write an object is a compile
-//! error.
+//! The record (on the Lease) must exist before the first volume, because volumes without a record look as if
+//! the record was lost. `write_objects` destructures without `..`, so that the compiler reports an object
+//! that is never written.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,6 @@ pub use error::ApplyError;
 
 #[derive(Debug, Default)]
 pub struct ApplyOutcome {
-    /// Changes that are reported in Events.
     pub changes: Changes,
     /// The progress of a rotation of the certificate authority.
     pub rotation: RotationProgress,
@@ -60,7 +59,6 @@ pub struct ApplyOutcome {
     pub is_template_refused: bool,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
     pub refusal: Option<(&'static str, String)>,
-    /// The error that ended this step.
     pub error: Option<ApplyError>,
 }
 
@@ -124,8 +122,7 @@ async fn apply_desired(
     results.changes.storage_error.take().map_or(Ok(()), Err)
 }
 
-/// Marks the members' settings as paused. Otherwise a leader that was asked to switch over before the pause
-/// would still do so.
+/// Marks the members' settings as paused, so that a leader does not begin a switchover requested earlier.
 async fn announce_pause(applier: &Applier, cluster: &ValidatedCluster) -> Result<(), ApplyError> {
     let Some(current) = applier.get::<ConfigMap>(cluster, &names::settings(&cluster.name)).await? else {
         return Ok(());
@@ -287,8 +284,7 @@ async fn delete_pod(
     Ok(is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone())))
 }
 
-/// Empties the EndpointSlices whose pod is gone or has another address, unless they have changed since they
-/// were read (K3).
+/// Empties each EndpointSlice whose pod is gone or has a new address, unless the slice has changed (K3).
 async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result<(), CallError> {
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for route in routes::routes_of_resource(&observed.cluster).iter().flatten() {
@@ -305,9 +301,8 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
     Ok(())
 }
 
-/// Deletes Services whose name is no longer in the spec, and their EndpointSlices, because no agent updates
-/// them any more. If the spec no longer has a volume repository, this also deletes its server, but not its
-/// claim.
+/// Deletes the Services that the spec no longer names, and their EndpointSlices, which no agent updates. If
+/// the spec no longer has a volume repository, its server is deleted, too, but its claim is kept.
 async fn delete_renamed_services(
     calls: &Calls,
     cluster: &ValidatedCluster,

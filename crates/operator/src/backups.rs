@@ -1,5 +1,4 @@
-//! Represents each backup as a PostgresBackup, forwards backup requests to the leader, and runs restore
-//! drills.
+//! Shows each backup as a PostgresBackup, forwards backup requests to the leader, and runs restore drills.
 //!
 //! The leader lists the content of its repositories in the status of the PostgresCluster, so members need no
 //! access to PostgresBackups. Backups have their own controller, so that they cannot delay the reconciliation

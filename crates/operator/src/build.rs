@@ -42,7 +42,7 @@ use plan::{
 pub struct DesiredCluster {
     pub cluster: ValidatedCluster,
     members: DesiredMembers,
-    /// The members with the last good pod template, in case the API server refuses the new one (K22).
+    /// Replaces `members` if the API server refuses the new pod template (K22).
     members_with_last_good_template: Option<DesiredMembers>,
     /// All objects that do not depend on the pod template.
     pub objects: Result<DesiredObjects, CertificateError>,
@@ -61,8 +61,7 @@ pub struct DesiredMembers {
 }
 
 impl DesiredCluster {
-    /// If the new pod template is refused, this returns the variant with the last good template, if there is
-    /// one.
+    /// Falls back to the last good pod template, if there is one and the new template is refused.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)

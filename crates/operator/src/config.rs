@@ -90,7 +90,6 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parses a major version and its image.
 fn parse_default_image(text: &str) -> Result<(i32, String), String> {
     let error = || format!("{text:?} is not of the form 17=registry/postgres:17.6");
     let (major, image) = text.split_once('=').ok_or_else(error)?;
@@ -112,7 +111,6 @@ pub struct Defaults {
     pub platform: Platform,
 }
 
-/// The flags contradict each other.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("--default-image must be given at least once")]

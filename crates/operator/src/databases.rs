@@ -1,8 +1,8 @@
 //! Forwards PostgresRoles and PostgresDatabases to the leader of their cluster, whose agent creates them.
 //!
 //! One reconciliation handles all of these resources for one cluster, because the leader gets them as one
-//! list. They have their own controller, so that they cannot delay the reconciliation of clusters. It sends
-//! no requests for a cluster without such resources. The operator itself runs no SQL.
+//! list. The resources have their own controller, so that they cannot delay the reconciliation of clusters. A
+//! cluster without such resources causes no API requests. The operator itself runs no SQL.
 
 mod conditions;
 mod context;

@@ -1,9 +1,10 @@
 //! Deletes a cluster's objects in a safe order, while a finalizer keeps the PostgresCluster (K15).
 //!
-//! Pods stop first, while the Role, Secrets and the record that they need still exist. With `deletionPolicy:
-//! Delete`, the volume claims are deleted next, then the record and the Secrets with passwords. With `Retain`
-//! these stay without an owner, and a new cluster of the same name adopts them. Kubernetes deletes all other
-//! objects, because the PostgresCluster owns them.
+//! Pods stop first, because they still need the Role, the Secrets and the record. With
+//! `deletionPolicy: Delete`, the volume claims are deleted next, then the record and the Secrets of the
+//! passwords and the authority. With `Retain` these stay, and a new cluster of the same name adopts them. The
+//! backup key and backup volume always stay. Kubernetes deletes all other objects, because the
+//! PostgresCluster owns them.
 
 use api::{
     DeletionPolicy, PostgresCluster,
@@ -19,8 +20,7 @@ use kubernetes::{CallError, Calls, delete::Deletion};
 
 use crate::ownership::{cluster_selector, has_cluster_label, is_owned_by};
 
-/// Takes the next step of a deletion. Returns true once the deletion is complete and the finalizer is
-/// removed.
+/// Takes the next step of a deletion. Returns true once all steps are done and the finalizer is removed.
 pub async fn continue_deletion(calls: &Calls, cluster: &PostgresCluster) -> Result<bool, CallError> {
     if !cluster.finalizers().iter().any(|there| there == FINALIZER) {
         return Ok(true);

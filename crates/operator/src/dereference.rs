@@ -78,7 +78,7 @@ pub async fn has_members(calls: &Calls, cluster: &PostgresCluster) -> Result<boo
     Ok(stateful_set.is_some() || !claims.is_empty())
 }
 
-/// Fails if a required request fails, because no decision may be based on an incomplete set of objects.
+/// Fails if any required read fails, because no decision may be based on an incomplete set of objects.
 pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<ObservedObjects, CallError> {
     let spec = &cluster.spec;
     let (namespace, cluster) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
@@ -192,8 +192,8 @@ async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup>
     seen
 }
 
-/// Older `FailedCreate` warnings are ignored. Kubernetes retries every minute, but after the first few
-/// warnings it repeats them only every five minutes.
+/// Older `FailedCreate` warnings count as resolved. The limit is generous because Kubernetes soon repeats the
+/// warning only every five minutes, although it retries every minute.
 const MAX_FAILED_CREATE_AGE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Reads the warning Events that say why pods are not created or do not start. A cluster whose pods all run

@@ -1,11 +1,11 @@
 //! Restores a record (leader, epoch and electorates) whose Lease was deleted while the cluster has data (§2).
 //!
 //! Each member keeps a copy of the record. The operator asks all members for their copies and restores the
-//! newest, by the rule in [`ha::lost_record`]. It restores nothing if the record may still exist or a member
-//! does not answer. Before it asks, it creates an empty placeholder Lease and later replaces only that
-//! version, so it never overwrites a record that appeared meanwhile. The tests are in
-//! `tests/reconciliation/lost_record.rs`. `tests/operator` and the end-to-end fault `record-deleted` cover it
-//! with an API server.
+//! newest, by the rule in [`ha::lost_record`]. It restores nothing if the record may still exist or a
+//! required member does not answer. Before asking, the operator creates an empty placeholder Lease. It later
+//! replaces only that version of the Lease, so it never overwrites a record that appeared meanwhile. The
+//! tests are in `tests/reconciliation/lost_record.rs`. `tests/operator` and the end-to-end fault
+//! `record-deleted` test the restoration against an API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -101,14 +101,13 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     Some(Inquiry { members, former, addresses: running.filter_map(address).collect(), identity })
 }
 
-/// Whether a pod belongs to this cluster, by the UIDs of its owners. An older cluster may have had the same
-/// name.
+/// Whether a pod belongs to this cluster. Compares owner UIDs, since an older cluster may have had this name.
 fn is_ours(cluster: &PostgresCluster, observed: &ObservedObjects, pod: &Pod) -> bool {
     let Some(set) = &observed.stateful_set else { return false };
     is_owned_by(set, cluster.metadata.uid.as_deref()) && is_owned_by(pod, set.metadata.uid.as_deref())
 }
 
-/// Chooses the record to restore.
+/// Chooses the newest of the members' copies.
 ///
 /// # Errors
 /// Returns a message for the status if no record can be restored.

@@ -1,9 +1,9 @@
 //! Keeps clusters from delaying the deletion of their namespace.
 //!
-//! Kubernetes begins to empty a namespace five seconds after its deletion. If it finds member pods then, it
-//! may wait for half of their grace period, a quarter of an hour, before it checks again. It also deletes the
-//! Role of a namespaced operator, which could then no longer remove its finalizers. So the operator removes
-//! both pods and finalizers within those five seconds.
+//! Kubernetes begins to empty a namespace five seconds after its deletion. If member pods still exist then,
+//! Kubernetes may wait for half of their grace period (15 minutes) before it checks again. It also deletes
+//! the Role of a namespaced operator, which leaves the operator unable to remove its finalizers. So the
+//! operator removes both pods and finalizers within those five seconds.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use kubernetes::{CallError, Calls, Object, delete::Deletion};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long members get to shut down cleanly and archive their last WAL.
 const ORDERLY_STOP: Duration = Duration::from_secs(3);
-/// Members update their cluster's status, so removing its finalizer may fail with a conflict.
+/// How often removing finalizers is tried. It can conflict with the members' updates of the cluster's status.
 const ATTEMPTS: usize = 5;
 
 /// Handles the deletion of the namespace `scope`, or of any namespace if it is `None`. Never returns.

@@ -36,7 +36,6 @@ use crate::{
     watches,
 };
 
-/// The timeout of one request to the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long running reconciliations may take to end after a signal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -180,8 +179,7 @@ async fn stop_signal() -> &'static str {
 }
 
 /// Logs errors of the watches and the queue. `handle_error` has already logged failed reconciliations.
-/// `ObjectNotFound` is normal, because retained objects still trigger the controller after their cluster is
-/// gone.
+/// `ObjectNotFound` is normal: retained objects still trigger the controller after their cluster is gone.
 fn log_failed_watch<T, R, Q>(result: Result<T, ControllerError<R, Q>>)
 where
     R: std::error::Error + 'static,

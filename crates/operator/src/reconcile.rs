@@ -30,14 +30,12 @@ pub use error::Error;
 
 /// This is more than twice what the requests of one reconciliation take in the worst case.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Applies while a change is in progress, because the next step may depend on time alone, such as a pod's
-/// age.
+/// The requeue interval during a change, whose next step may depend on time alone, such as a pod's age.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Applies while the cluster depends on objects that the operator does not watch: an admission policy that
+/// The requeue interval while the cluster depends on objects that are not watched: an admission policy that
 /// refused an object, the objects that a rolled-back template refers to, or the user's certificate.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
-/// Applies to a settled cluster, in order to renew certificates and correct changes that no watch has
-/// reported.
+/// The requeue interval of a settled cluster, to renew certificates and catch changes that watches missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Moves the cluster one step closer to its spec.
@@ -104,8 +102,7 @@ pub async fn reconcile(
     if let Some(rest) = context.election_pauses.remaining(&uid) {
         return Ok(Action::requeue(rest));
     }
-    // Read the object again, because the cache may be stale and an older spec would undo the work for a newer
-    // one.
+    // Read the object again, because a stale spec from the cache would undo the work for a newer spec.
     let (namespace, name) = (cached.namespace().unwrap_or_default(), cached.name_any());
     let read = || context.calls().get::<PostgresCluster>(&namespace, &name).map_err(Error::Dereference);
     if cached.status.is_none()

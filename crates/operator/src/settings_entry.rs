@@ -1,5 +1,5 @@
 //! Writes additional keys into the ConfigMap with the members' settings. The controllers for backups and for
-//! databases each own one key, so applying the settings does not touch these keys.
+//! databases each own one key. The cluster's server-side apply of that ConfigMap leaves these keys alone.
 
 use std::collections::BTreeMap;
 

@@ -38,8 +38,7 @@ pub async fn report_status(
 ) -> Result<(), CallError> {
     let cluster = &inputs.observed.cluster;
     let status = compute_status(inputs);
-    // The leader writes `status.master`. A stopped cluster has no agent left to remove it, so the operator
-    // does.
+    // A stopped cluster has no agent left to remove `status.master`, so the operator removes it.
     if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.master.is_some()) {
         calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "master").await?;
     }

@@ -2,8 +2,7 @@
 //!
 //! This step checks what the CRD schema cannot, such as parameters, `pg_hba.conf` lines and the pod template.
 //! A refused spec leaves the running cluster unchanged. The installed CRD may be older than this operator, so
-//! the code does not rely on the schema's limits. `tests/reconciliation/validate.rs` lists the refusals with
-//! their messages.
+//! the code does not rely on the schema's limits. `tests/reconciliation/validate.rs` lists all refusals.
 
 use std::collections::BTreeSet;
 
@@ -69,9 +68,8 @@ fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     other.map_or(Ok(()), Err)
 }
 
-/// Validates the spec. If its only fault is a pod template with access to the node, a running cluster
-/// continues with its last good template. That way the operator still manages its certificates, size and
-/// other settings.
+/// Validates the spec. If the only fault is a pod template with access to the node, a running cluster keeps
+/// its last good template, so that the operator can still manage certificates, size and other settings.
 fn validate_or_keep_template(
     observed: &ObservedCluster,
     defaults: &Defaults,
@@ -155,7 +153,7 @@ fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     Ok(())
 }
 
-/// Checks a line of `pg_hba.conf`. `has_secret` says whether `postgres.hbaSecret` is set.
+/// `has_secret` says whether `postgres.hbaSecret` is set.
 fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), SpecRefusal> {
     hba::check(line).map_err(|why| SpecRefusal::Hba { index, why })?;
     let references = hba::references(line);
@@ -173,8 +171,7 @@ fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads the annotation that forces a promotion. An incomplete one is refused, because the promotion loses
-/// data.
+/// Reads the annotation that forces a promotion. It must be complete, because the promotion loses data.
 fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedPromotion>, SpecRefusal> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]

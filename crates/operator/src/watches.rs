@@ -1,5 +1,4 @@
-//! The watches that cause reconciliations: PostgresClusters, and the metadata of all kinds of objects that
-//! belong to them.
+//! The watches that trigger reconciliations: on PostgresClusters, and on the metadata of their objects.
 //!
 //! Objects are matched to their cluster by the label `matriarch.dev/cluster`, because retained ones have no
 //! owner (K15). The Lease is renewed every few seconds, so it causes a reconciliation only when the record in
@@ -76,8 +75,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip mere renewals, which change `managedFields` but not the relevant record. If neither has
-            // changed, the Lease was deleted or listed again, and that must trigger a reconciliation.
+            // Skip mere renewals, which change `managedFields` but not the relevant record. An event that
+            // changes neither of the two is a deletion or a relist, and must trigger a reconciliation.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();

@@ -50,8 +50,7 @@ impl Applier {
         self.calls.get(&cluster.namespace, name).await.map_err(|source| ApplyError::object::<K>(name, source))
     }
 
-    /// Applies an object, unless nothing has changed since its last apply. Returns the object as the API
-    /// server has it.
+    /// Applies an object if it has changed since its last apply. Returns the API server's version of it.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
         let there = self.get::<K>(cluster, &name).await?;
@@ -64,8 +63,7 @@ impl Applier {
                 return Ok(there);
             }
         } else if object.meta().resource_version.is_some() {
-            // The object was deleted since it was read. An apply would create it again from data that may be
-            // out of date.
+            // The object was deleted since it was read. An apply would recreate it from stale data.
             return Err(ApplyError::Gone { kind, name });
         }
         let applied = self.calls.apply(FieldManager::OPERATOR, object).await;
@@ -88,7 +86,7 @@ fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), A
         .owner_references()
         .iter()
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
-    // An owner reference is enough, because a user may have removed the label.
+    // Accept the owner reference without the label, because a user may have removed the label.
     let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),

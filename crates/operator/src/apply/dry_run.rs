@@ -1,8 +1,7 @@
 //! Asks the API server whether it accepts a new pod template, before the first pod gets it (K22).
 //!
 //! Admission treats a StatefulSet and its pods differently, so there is one dry run for each (K12). After a
-//! refusal, the last good template stays in effect for running and new members. The tests are in
-//! `tests/reconciliation/dry_run.rs`.
+//! refusal, all members keep the last good template. The tests are in `tests/reconciliation/dry_run.rs`.
 
 use api::names;
 use k8s_openapi::{
@@ -20,8 +19,7 @@ use crate::{
     dereference::{facts::template_hash, objects::ObservedObjects},
 };
 
-/// Returns why the API server refuses the members' pod template, or `None` if the template is accepted or
-/// already in effect.
+/// Returns why the API server refuses the members' pod template. `None` if it is accepted or already in use.
 ///
 /// # Errors
 /// The dry run failed for a reason that has nothing to do with the template.
@@ -60,7 +58,7 @@ async fn find_pod_refusal(
     let Err(error) = calls.create_dry_run(FieldManager::OPERATOR, &pod).await else { return Ok(None) };
     let why = error.message();
     match error.class() {
-        // The API server checks for an existing pod after admission, so the pod was admitted.
+        // The API server checks for a name conflict only after admission, so the pod was admitted.
         ErrorClass::AlreadyExists => Ok(None),
         // An older chart or a custom Role may lack the right to create pods. That must not block changes.
         ErrorClass::Denied if why.contains(" cannot create resource ") => {
@@ -69,7 +67,7 @@ async fn find_pod_refusal(
         }
         ErrorClass::Denied if fits_without(&why, replaced) => Ok(None),
         ErrorClass::Denied if why.contains(" is forbidden: ") => Ok(Some(why)),
-        // While the webhook is unreachable, Kubernetes could not create a deleted pod again.
+        // Treat an unreachable webhook as a refusal: Kubernetes could not recreate a deleted pod.
         ErrorClass::Unknown if why.contains("failed calling webhook") => Ok(Some(why)),
         _ if is_about_the_object(&error) => Ok(Some(why)),
         _ => Err(error),

@@ -26,7 +26,6 @@ pub enum ApplyError {
     Request { action: &'static str, source: CallError },
     #[error("another record (Lease) appeared while one was being created")]
     RecordAppeared,
-    /// The object was deleted after it was read.
     #[error("{kind} {name} was deleted before it could be written")]
     Gone { kind: String, name: String },
     #[error("cannot render the members' settings")]
@@ -48,7 +47,6 @@ impl ApplyError {
         Self::Object { kind: K::kind(&()).into_owned(), name: name.to_owned(), source }
     }
 
-    /// The error of the underlying API request, if there is one.
     pub fn call(&self) -> Option<&CallError> {
         match self {
             Self::StaleSlice { source }
@@ -65,8 +63,7 @@ impl ApplyError {
         }
     }
 
-    /// Reason and message for the condition `SpecValid`, if a user must correct something before another
-    /// attempt can succeed.
+    /// Reason and message for the condition `SpecValid`, if retrying is useless until a user intervenes.
     pub fn refusal(&self) -> Option<(&'static str, String)> {
         let class = self.call().map(CallError::class);
         let reason = match self {

@@ -1,7 +1,7 @@
 //! Writes or deletes the members' NetworkPolicy.
 //!
 //! NetworkPolicies are additive: traffic is allowed if any policy allows it. So the operator deletes its own
-//! policy as soon as a user's policy selects members. Otherwise it would open ports that the user has closed.
+//! policy as soon as a user's policy selects members. Keeping it would open ports that the user has closed.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,7 @@ pub(super) async fn apply_or_delete(
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
-        // An older chart or a custom Role may lack this right. The operator must still manage all other
-        // objects.
+        // An older chart or a custom Role may lack this right. That must not block the other objects.
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");

@@ -15,7 +15,7 @@ pub(super) async fn apply(
     repository: &VolumeRepository,
 ) -> Result<(), ApplyError> {
     let VolumeRepository { certificate, service, stateful_set, claim: (claim, size) } = repository;
-    // The Service comes first, because `delete_renamed_services` finds an obsolete repository by it.
+    // Apply the Service first: `delete_renamed_services` finds an obsolete repository only by its Service.
     applier.apply(cluster, service).await?;
     applier.apply(cluster, certificate).await?;
     let (calls, name) = (applier.calls(), stateful_set.name_any());

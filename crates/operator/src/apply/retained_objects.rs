@@ -1,8 +1,8 @@
-//! Patches objects that outlive their cluster and that the operator does not apply completely.
+//! Patches the metadata of objects that outlive their cluster and that others create or write.
 //!
-//! Kubernetes creates the volume claims and members write the record, so the operator only patches its
-//! annotations into them. A password Secret may exist before its cluster, because that is how users choose a
-//! password.
+//! Kubernetes creates the volume claims and members write the record, so the operator only adds its
+//! annotations to both. Users choose a password by creating its Secret before the cluster, so the operator
+//! has to adopt such Secrets.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;

@@ -2,8 +2,9 @@
 //!
 //! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
 //! application. Server-side apply does not remove a field that another user added, and Kubernetes does not
-//! delete the endpoints when the selector is gone. The Endpoints object is deleted first, because Kubernetes
-//! mirrors it into EndpointSlices. The EndpointSlices that the leader's agent writes are kept.
+//! delete the endpoints when the selector is gone. The Endpoints object is deleted before the EndpointSlices,
+//! because Kubernetes would otherwise recreate the slices from it. The EndpointSlices that the leader's agent
+//! writes are kept.
 
 use api::names::labels;
 use k8s_openapi::api::{

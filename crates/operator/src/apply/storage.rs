@@ -7,8 +7,8 @@ use kubernetes::{Calls, delete::Deletion};
 use super::{applier::Applier, error::ApplyError};
 use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// If the claim template has changed, this deletes the StatefulSet instead and returns false. The pods keep
-/// running, and the next reconciliation creates the StatefulSet again.
+/// Applies the StatefulSet and returns true. If its claim template has changed, deletes it instead and
+/// returns false. The pods keep running, and the next reconciliation recreates the StatefulSet.
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,

@@ -73,7 +73,7 @@ pub(super) async fn continue_drill(
 }
 
 /// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease. The drill
-/// would adopt that data and delete it in the end.
+/// would otherwise adopt that data and later delete it.
 async fn create_temporary(
     context: &BackupsContext,
     cluster: &PostgresCluster,

@@ -81,7 +81,7 @@ pub(super) fn make_plan(cluster: &PostgresCluster, objects: Vec<PostgresBackup>)
 }
 
 /// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster has no
-/// repository for it.
+/// repository to write the backup to.
 fn request_status(
     object: &PostgresBackup,
     status: Option<&RepositoryStatus>,
@@ -171,8 +171,8 @@ fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBa
     }
 }
 
-/// Builds the object for a backup that no PostgresBackup requested. The cluster owns it, so Kubernetes
-/// deletes it with the cluster, and tools that prune unknown objects leave it alone.
+/// Builds the object for a backup that no PostgresBackup requested. The cluster owns the object, so
+/// Kubernetes deletes it with the cluster, and tools that prune unknown objects leave it alone.
 fn object_for(
     cluster: &PostgresCluster,
     repository: &RepositoryStatus,

@@ -27,7 +27,7 @@ use crate::{
 };
 
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Applies while the ConfigMap with the members' settings does not exist yet.
+/// The requeue interval while the ConfigMap with the members' settings does not exist yet.
 const SETTINGS_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +68,8 @@ pub(super) async fn reconcile(
     if context.idle().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
-    // Insert the entry before reading anything, so that a PostgresBackup that appears meanwhile removes it
-    // again.
+    // Mark the cluster as idle before reading anything. If a PostgresBackup appears during the
+    // reconciliation, its watch event then clears the mark.
     context.idle().insert(key.clone(), generation);
     let reconciliation = Box::pin(reconcile_backups(&context, &key.0, &key.1));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -152,8 +152,7 @@ async fn report_missing_cluster(
     Ok(())
 }
 
-/// Creates the object and writes its status. An existing object of that name is kept, because it may be a
-/// user's request.
+/// Creates the object and its status. An existing object of that name is kept: it may be a user's request.
 async fn create(calls: &Calls, object: &PostgresBackup) -> Result<(), CallError> {
     match writes::create(calls, object).await {
         // The API server ignores the status in a create request.

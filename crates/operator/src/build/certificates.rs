@@ -1,9 +1,9 @@
 //! The cluster's certificate authority and the certificates that it signs.
 //!
-//! A certificate is reissued if it is missing or damaged, has other names, does not match its key, was signed
-//! by another authority, or has reached two thirds of its lifetime. Members load a new certificate without a
-//! restart (K10). The authority's key is in a Secret that members cannot read. [`rotation`] replaces the
-//! authority.
+//! A certificate is reissued if it is missing or damaged, has the wrong names, does not match its key, was
+//! signed by another authority, or has reached two thirds of its lifetime. Members load a new certificate
+//! without a restart (K10). The authority's key is in a Secret that members cannot read. The module
+//! [`rotation`] replaces the authority itself.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +39,7 @@ pub struct Certificates {
     pub rotation: RotationProgress,
 }
 
-/// Keeps valid certificates and reissues the rest. `members` has the digest of the certificates that each
-/// member uses.
+/// Keeps valid certificates and reissues the rest. `members` says which certificates each member has loaded.
 pub fn build(
     cluster: &ValidatedCluster,
     existing: &CertificateSecrets,
@@ -136,8 +135,7 @@ fn leaf_secret(
         let (certificate, key) = (text(secret, "tls.crt")?, text(secret, "tls.key")?);
         pki::keys_match(&certificate, &key).ok()?;
         let by_current = *stamp == made_by(current) && !needs_renewal(&certificate, now);
-        // Until every member trusts the new authority, keep an unexpired certificate from an older trusted
-        // one.
+        // Keep an unexpired certificate of the old authority until every member trusts the new authority.
         let waits = !signing.trusted_by_all
             && signing.trusted.iter().any(|by| *by != current && *stamp == made_by(*by))
             && pki::validity(&certificate).is_ok_and(|validity| now < validity.not_after);
@@ -159,8 +157,8 @@ fn leaf_secret(
     })
 }
 
-/// Returns the authorities in `of` that may have signed a certificate. If the annotation matches none of
-/// them, any of them may have.
+/// Returns the authorities in `of` that may have signed the certificate in `secret`. That is all of them if
+/// the annotation [`MADE_FOR`] matches none.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
         // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.

@@ -9,8 +9,7 @@ use k8s_openapi::{
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// Allows one eviction at a time, even in a cluster with a single member. An unready member may always be
-/// evicted.
+/// Allows one eviction at a time, even with a single member. An unready member may always be evicted.
 pub fn build(cluster: &ValidatedCluster) -> PodDisruptionBudget {
     PodDisruptionBudget {
         metadata: metadata::owned(cluster, names::disruption_budget(&cluster.name)),

@@ -18,7 +18,7 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// A later reconciliation needs this much time to replace the certificate before it expires.
+/// A certificate that expires sooner is refused, so that there is time to replace it before it expires.
 const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_mins(10);
 
 struct ForeignCertificate {
@@ -38,8 +38,9 @@ pub fn substitute(
     let Some(tls) = &cluster.spec.tls else { return };
     let current = observed.certificates.server.as_ref();
     let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // An older agent expects the leader's own host name in the certificate and would refuse the user's. A
-    // failed roll-out returns to the last good template, so wait until that template has the current agent.
+    // An older agent expects the leader's host name in the certificate and would refuse the user's
+    // certificate. Wait until the last good pod template has the current agent, because a failed roll-out
+    // returns to that template and its agent.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
     if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {

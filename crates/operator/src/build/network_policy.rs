@@ -1,9 +1,9 @@
 //! Builds the NetworkPolicy of a cluster's members.
 //!
-//! Other pods must not be able to exhaust the connections of the ports that a member's availability depends
-//! on. So the peer port 8009 is open only to members and the operator, and the liveness port 8007 to no pod.
-//! Kubernetes always admits the kubelet of the pod's own node. All other ports stay open, because sidecars
-//! may use them.
+//! Other pods must not be able to flood the ports that a member needs to stay available. So the peer port
+//! 8009 is open only to members and the operator, as is the backup port if standbys make backups. The
+//! liveness port 8007 is closed to all pods; Kubernetes always admits the node's kubelet. All other ports
+//! stay open, because sidecars may use them.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
     let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
     let open = vec![
-        // The ranges below include these two ports, but a plugin that does not support `endPort` opens only
-        // the first port of a range.
+        // List these two ports although the ranges below include them: a plugin without support for `endPort`
+        // opens only the first port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),

@@ -1,9 +1,9 @@
 //! Decides the next step for the members of a cluster.
 //!
 //! A plan says how many replicas the StatefulSet has, which member must restart or leave the electorate (the
-//! standbys that acknowledge commits), and which pod is deleted. It is derived from the observed objects
-//! alone, never from a remembered phase, so an operator that crashes between two steps can continue. The
-//! operator never elects a leader, and never deletes the leader's pod while another member could lead (K16).
+//! standbys that acknowledge commits), and which pod is deleted. Plans depend only on the observed objects,
+//! never on a remembered phase, so the operator can continue after a crash. The operator never elects a
+//! leader, and never deletes the leader's pod while another member could lead (K16).
 
 use std::collections::BTreeSet;
 
@@ -30,9 +30,9 @@ pub struct ClusterPlan {
     pub replicas: u32,
     pub instructions: MemberInstructions,
     pub delete: Option<PodDeletion>,
-    /// Name and UID of a claim to delete before that pod (K14).
+    /// Name and UID of a claim to delete before the pod in `delete` (K14).
     pub delete_claim: Option<(String, String)>,
-    /// A member that should be replaced but may not be, and why.
+    /// A member whose replacement is needed but blocked, and why.
     pub held: Option<(String, String)>,
     pub progress: Progress,
 }
@@ -55,16 +55,14 @@ impl ClusterPlan {
         self.held = Some((pod, why));
     }
 
-    /// The pods that the members' Role must name, including pods that are about to be created or removed
-    /// (K17).
+    /// The pods that the members' Role must name, including those about to be created or removed (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
         facts.pod_names(0..most).chain(self.instructions.members.iter().cloned()).collect()
     }
 }
 
-/// `target` is the hash of the active pod template, and `given_up` the hash of a template that was rolled
-/// back.
+/// `target` is the hash of the active pod template, and `given_up` the hash of a rolled-back template.
 pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let mut plan = decide_step(facts, target, given_up);
     if let Some(deletion) = plan.delete.take_if(|deletion| would_lose_copy(facts, &deletion.pod)) {
@@ -74,8 +72,8 @@ pub fn make_plan(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> 
     plan
 }
 
-/// Whether deleting a pod would lose a good copy of the data. That is the case if a user has deleted its
-/// claim, which Kubernetes keeps only as long as the pod exists (S6).
+/// Whether deleting a pod would lose a good copy of the data. That is the case if a user has deleted the
+/// claim of a ready member, because Kubernetes then keeps the claim only while the pod exists (S6).
 fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
     facts
         .members
@@ -86,9 +84,9 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `whenShort: block`, a leader never drops its last electable standby, so the cluster can shrink to
-    // one member only if the leaving standbys are marked unelectable. While the leader accepts no writes it
-    // may be lost, so a ready standby must stay electable then.
+    // With `whenShort: block`, a leader never drops its last electable standby. So to shrink the cluster to
+    // one member, the leaving standbys are marked unelectable. The exception is a leader that accepts no
+    // writes: it may have failed, so ready standbys stay electable.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
@@ -109,8 +107,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
         progress: scaling.progress,
     };
     if stops {
-        // The members stay in the plan, so that their replication slots and roles still exist at the next
-        // start.
+        // Keep the members in the plan, so that their replication slots and roles survive the stop.
         plan.instructions.members =
             &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
         return plan;
@@ -137,7 +134,7 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     match roll_out::decide_roll_out(facts, target) {
         RollOutStep::Done => {}
         RollOutStep::Wait(why) => plan.progress = Progress::Rolling(why),
-        // Check this now, or the member would leave the electorate for a replacement that may never happen.
+        // Check this early, so that the member does not leave the electorate for a blocked replacement.
         RollOutStep::Replace { pod, .. } if would_lose_copy(facts, &pod) => plan.keep_copy(pod),
         RollOutStep::Replace { pod, delete } => {
             let why = if delete.is_some() { "is replaced" } else { "leaves before it is replaced" };

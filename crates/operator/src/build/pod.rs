@@ -43,8 +43,8 @@ pub(super) const VOLUME_TMP: &str = "tmp";
 const VOLUME_RUN: &str = "run";
 const VOLUME_TOKEN: &str = "matriarch-token";
 
-/// This annotation lets the cluster autoscaler evict the pod although it has these local volumes. A new pod
-/// recreates their content.
+/// This annotation lets the cluster autoscaler evict the pod despite these local volumes. Their content is
+/// disposable, because a new pod recreates it.
 pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
     "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes",
     [VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_SHM, VOLUME_TMP, VOLUME_RUN],
@@ -158,8 +158,7 @@ fn pod_security(cluster: &ValidatedCluster) -> PodSecurityContext {
     }
 }
 
-/// Copies the agent out of its own image and writes `passwd`, so that members can run any image of
-/// PostgreSQL.
+/// Copies the agent into the pod and writes `passwd`, so that members can run any PostgreSQL image.
 pub(super) fn install_container(cluster: &ValidatedCluster) -> Container {
     let command = [paths::AGENT_IN_IMAGE, "install", "--to", paths::BIN, "--passwd", paths::PASSWD];
     let command = command.map(str::to_owned).into_iter().chain(backup::install_options(cluster));
@@ -281,9 +280,9 @@ fn resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     }
 }
 
-/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. That
-/// reserves nothing extra, because the two never run together. It lets the pod pass a quota on limits and
-/// qualify for the quality-of-service class `Guaranteed`.
+/// If the spec has limits, the init container gets the same resources as PostgreSQL's container. The pod can
+/// then pass a quota on limits and qualify for the quality-of-service class `Guaranteed`. Nothing extra is
+/// reserved, because the two containers never run together.
 fn install_resources(cluster: &ValidatedCluster) -> ResourceRequirements {
     let mut resources = resources(cluster);
     if resources.limits.is_none() {

@@ -1,5 +1,4 @@
-//! Builds a backup repository on a volume: a pgBackRest server in its own pod, with a Service and a
-//! certificate.
+//! Builds a backup repository on a volume: a pgBackRest server pod, its Service and its certificate.
 //!
 //! The claim has neither an owner nor the members' labels, so deleting the cluster never deletes its backups.
 //! Members encrypt what they send, and the server never gets the key.
@@ -90,8 +89,8 @@ pub fn build(
     }))
 }
 
-/// Other clusters read this Secret to restore from the volume. So the certificate comes from a separate
-/// authority, which the agents and PostgreSQL do not trust.
+/// The certificate comes from a separate authority that the agents and PostgreSQL do not trust, because other
+/// clusters read this Secret to restore from the volume.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

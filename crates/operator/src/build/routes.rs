@@ -1,5 +1,4 @@
-//! Builds the parts of the EndpointSlices of `pgwrite` and `pgread` that the operator and the agents must
-//! write identically (K2).
+//! Builds the EndpointSlice fields of `pgwrite` and `pgread` that operator and agents must agree on (K2).
 
 use api::{
     PostgresCluster,

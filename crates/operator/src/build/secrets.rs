@@ -28,7 +28,6 @@ pub fn password_of(secret: &Secret) -> Option<String> {
     text(secret, "password").filter(|password| !password.is_empty())
 }
 
-/// The text under a key of a Secret.
 pub fn text(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }
@@ -48,9 +47,9 @@ pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
     secret
 }
 
-/// Only libpq understands these parameters. Without them, a connection to a vanished node hangs (K6).
-/// `tcp_user_timeout` is slightly above `failover.detection` (2 s), because a client that reconnects earlier
-/// would be routed to the old primary again and wait for another timeout.
+/// Without these libpq-only parameters, a connection to a vanished node hangs (K6). `tcp_user_timeout` is
+/// slightly above the default of `failover.detection` (2 s), because a client that reconnects earlier would
+/// be routed to the old primary again and wait for another timeout.
 const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&keepalives_interval=1&keepalives_count=3\
                             &tcp_user_timeout=2500";
 
@@ -58,12 +57,11 @@ const LIBPQ_TIMEOUTS: &str = "connect_timeout=2&keepalives=1&keepalives_idle=2&k
 /// commits. `loginTimeout` is omitted because it includes the startup time of a slow JVM.
 const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 
-/// The connect timeout in seconds for programs that read libpq's environment variables. Some of them apply it
-/// to the whole login, which takes more than two seconds in a container with a small CPU limit.
+/// The connect timeout in seconds for programs that read libpq's environment variables. It exceeds the 2 s in
+/// the URIs, because some programs apply it to the whole login, which is slow under a small CPU limit.
 const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
 
-/// Connections are encrypted. Programs verify the server only if they load `ca.crt`, because the authority is
-/// private.
+/// Encrypts connections. The authority is private, so only programs that load `ca.crt` verify the server.
 const SSL_MODE: &str = "require";
 
 pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {
@@ -86,8 +84,8 @@ impl Login<'_> {
     /// Returns the entries of this login's Secret: URIs for common drivers, the keys of the Service Binding
     /// specification, and libpq's environment variables.
     ///
-    /// `uri` has only the parameter `sslmode`, because most drivers pass unknown parameters to the server,
-    /// which refuses them.
+    /// `uri` has only the parameter `sslmode`, because most drivers pass parameters that they do not know to
+    /// the server, which then refuses the connection.
     pub fn entries(self, host: &str, authority: &str) -> [(&'static str, String); 23] {
         let Login { user, password, database } = self;
         let port = ports::POSTGRES.to_string();
@@ -142,7 +140,6 @@ fn opaque<const N: usize>(
     Secret { metadata, type_: Some(type_), data: Some(bytes(data)), ..Secret::default() }
 }
 
-/// Converts text to the data of a Secret.
 pub fn bytes<const N: usize>(data: [(&str, String); N]) -> BTreeMap<String, ByteString> {
     data.into_iter().map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))).collect()
 }

@@ -1,8 +1,7 @@
 //! Builds the Services of a cluster.
 //!
-//! `pgwrite` and `pgread` have no selector, because the leader's agent writes their EndpointSlices (K1).
-//! kube-proxy matches the ports of a Service and its EndpointSlices by *name*, so the names must be equal
-//! (K2).
+//! `pgwrite` and `pgread` have no selector, because the leader's agent writes their EndpointSlices (K1). A
+//! Service and its EndpointSlices must use the same port name, because kube-proxy matches by name (K2).
 
 use std::collections::BTreeMap;
 

@@ -35,8 +35,8 @@ pub async fn run_controller(
     let roles = note_references(Arc::clone(&context), |role: &PostgresRole| role.spec.cluster.clone());
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
-    // Watching Secrets also finds a published list whose resources were all deleted while no operator was
-    // running.
+    // Also watch Secrets. If all resources of a cluster were deleted while no operator was running, only the
+    // Secret with the leader's list is left to trigger the cleanup.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();
@@ -61,8 +61,8 @@ pub async fn run_controller(
             match result {
                 Ok(_) | Err(ControllerError::ReconcilerFailed(..)) => {}
                 Err(ControllerError::ObjectNotFound(cluster)) => {
-                    // The cluster does not exist, or is in a namespace that another instance of this
-                    // controller watches.
+                    // The cluster is not in this controller's cache: it does not exist, or the controller of
+                    // another namespace watches it.
                     let key = (cluster.namespace.clone().unwrap_or_default(), cluster.name.clone());
                     let from = missing_context.referenced_clusters().get(&key).cloned().unwrap_or_default();
                     if let Err(error) = reconcile_resources(missing_context, &key.0, &key.1, &from).await {

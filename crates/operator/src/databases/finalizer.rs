@@ -1,5 +1,4 @@
-//! The finalizer of resources with `deletionPolicy: Delete`. It keeps them until the leader has dropped their
-//! role or database.
+//! The finalizer that keeps a resource with `deletionPolicy: Delete` until its role or database is dropped.
 
 use api::{PostgresDatabase, PostgresRole, databases::Kind, names::labels};
 use kubernetes::{CallError, Calls};

@@ -25,7 +25,7 @@ pub(super) struct ClusterAddress {
 }
 
 impl ClusterAddress {
-    /// Reads both from the Secret `<cluster>-app`.
+    /// Reads the address from the Secret `<cluster>-app`.
     pub(super) fn from_app_secret(app: &Secret) -> Option<Self> {
         Some(Self { host: text(app, "host")?, authority: text(app, "ca.crt")? })
     }
@@ -73,8 +73,8 @@ pub(super) fn build_secret(
         resource_version: there.and_then(|there| there.metadata.resource_version.clone()),
         ..ObjectMeta::default()
     };
-    // Reuse the stored verifier. A new one has another salt and would look like a new password to the leader,
-    // which would then overwrite a password that a user has set by SQL.
+    // Reuse the stored verifier. A new verifier has another salt, so the leader would take it for a new
+    // password and overwrite one that a user has set by SQL.
     let verifier = there.and_then(|there| text(there, VERIFIER)).and_then(|kept| Verifier::parse(&kept));
     let verifier = verifier.filter(|kept| kept.accepts(&password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(&password)).as_str().to_owned();
@@ -86,7 +86,6 @@ pub(super) fn build_secret(
     ))
 }
 
-/// Whether the Secret belongs to the PostgresRole named `role`.
 pub(super) fn belongs_to(secret: &Secret, role: &str) -> bool {
     secret.labels().get(labels::ROLE_RESOURCE).is_some_and(|there| there == role)
 }

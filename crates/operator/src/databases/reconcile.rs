@@ -27,12 +27,12 @@ use super::{
 };
 
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Applies while the app Secret or the members' settings are missing, since their creation triggers no watch
-/// event.
+/// The requeue interval while the app Secret or the members' settings are missing. This controller gets no
+/// watch event when they are created.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Applies if a password comes from a user's Secret, since the operator does not watch those.
+/// The requeue interval if a password comes from a user's Secret, which the operator does not watch.
 const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
-/// Applies while the operator lacks rights, since granting them triggers no watch event.
+/// The requeue interval while the operator lacks rights, since granting them triggers no watch event.
 const MISSING_RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -50,7 +50,7 @@ pub(super) async fn reconcile(
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // Remove the entry before reading anything, so that a resource that appears meanwhile adds it again.
+    // Remove the entry before reading anything. A resource that appears meanwhile then adds it again.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));
@@ -63,7 +63,7 @@ pub(super) async fn reconcile(
 }
 
 /// Reconciles all resources of one cluster. Returns `None` if no resource refers to the cluster any more.
-/// `from` has the namespaces of the resources that refer to it, including namespaces that it does not allow.
+/// `from` has the namespaces of these resources, including namespaces that the cluster does not allow.
 pub async fn reconcile_resources(
     context: &DatabasesContext,
     namespace: &str,
@@ -75,14 +75,13 @@ pub async fn reconcile_resources(
         Box::pin(report_missing_cluster(calls, namespace, name, from)).await?;
         return Ok(Some(Action::await_change()));
     };
-    // Always read every allowed namespace. If a resource were missing from one list, the leader would treat
-    // it as new in the next.
+    // Always read every allowed namespace. If a resource were missing from the published list even once, the
+    // leader would treat it as new when it reappears.
     let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
     let (mut roles, mut databases, unreadable) =
         Box::pin(read_resources(calls, namespace, name, &from)).await?;
     if cluster.metadata.deletion_timestamp.is_some() {
-        // The whole cluster is being deleted. Its own deletion policy decides about the data, so no role or
-        // database is dropped.
+        // The cluster's own deletion policy decides about its data, so no role or database is dropped.
         remove_finalizers(calls, &resources(&roles, &databases)).await?;
         return Ok(Some(Action::await_change()));
     }
@@ -91,8 +90,7 @@ pub async fn reconcile_resources(
     remove_finalizers(calls, &retained).await?;
     roles.retain(|role| !is_retained(&Resource::of_role(role)));
     databases.retain(|database| !is_retained(&Resource::of_database(database)));
-    // Set finalizers before anything that is slow or may fail, because the resource may be deleted at any
-    // moment.
+    // Set finalizers before any slow or fallible step, because a user may delete the resource at any time.
     for resource in resources(&roles, &databases).iter().filter(|resource| !resource.is_deleted()) {
         finalizer::set(calls, resource, resource.drops).await?;
     }

@@ -88,8 +88,8 @@ fn wanted_database(
 }
 
 /// Identifies a resource to the leader. Only a resource in the cluster's own namespace may adopt an existing
-/// role or database, because users who can write to that namespace can usually read the superuser's Secret
-/// anyway.
+/// role or database. That grants nothing new, because users who can write to that namespace can usually read
+/// the superuser's Secret, too.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),
@@ -99,9 +99,9 @@ fn mark(resource: &Resource) -> Mark {
     }
 }
 
-/// Returns the UID of the PostgresRole that owns a database from outside the cluster's namespace. The role
-/// must be in the database's namespace. Otherwise users could give rights to another tenant's role, or create
-/// extensions in its name.
+/// Returns the UID of the owning PostgresRole, for a database outside the cluster's namespace. The role must
+/// be in the database's namespace. Otherwise users could give rights to another tenant's role, or create
+/// extensions in that role's name.
 fn owner_of(roles: &[PostgresRole], database: &PostgresDatabase) -> Result<String, ResourceRefusal> {
     let owner = &database.spec.owner;
     let same = |role: &&PostgresRole| {

@@ -11,7 +11,6 @@ use api::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
 
-/// The fields that PostgresRoles and PostgresDatabases have in common.
 #[derive(Clone, Debug)]
 pub(super) struct Resource {
     pub(super) kind: Kind,
@@ -84,8 +83,7 @@ impl ResourceRefusal {
 pub(super) struct RequestedNames(HashMap<(Kind, String), String>);
 
 impl RequestedNames {
-    /// Refuses a resource if its namespace is not allowed, its name is reserved or taken, or the list is
-    /// full.
+    /// Refuses a disallowed namespace, a reserved or taken name, and any resource once the list is full.
     pub(super) fn check(
         &mut self,
         cluster: &PostgresCluster,

@@ -14,15 +14,13 @@ const KEY: &str = "choices.json";
 /// `bootstrap.restore`, `tls`, `services.ipFamilyPolicy` and `postgres.superuserLogin`.
 pub const AGENT_REVISION: u32 = 1;
 
-/// This is stored as JSON, so a new field needs a serde default for existing clusters.
+/// Stored as JSON, so a new field needs a serde default for existing clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Choices {
-    /// Major version of PostgreSQL.
     pub version: i32,
     /// The PostgreSQL image to use if `spec.image` is not set. It follows the operator's default image when
-    /// [`crate::validate::image_update`] allows that. It is stored so that a roll-out continues once it has
-    /// begun.
+    /// [`crate::validate::image_update`] allows that. Storing it lets a started roll-out run to completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image of the agent. It changes only when members are replaced anyway, so that an upgrade of the
@@ -31,10 +29,10 @@ pub struct Choices {
     /// From where the superuser may log in. Clusters that predate this field keep their network login.
     #[serde(default)]
     pub superuser_login: SuperuserLogin,
-    /// The [`AGENT_REVISION`] of that agent.
+    /// The [`AGENT_REVISION`] of the agent in `agent_image`.
     #[serde(default)]
     pub agent_revision: u32,
-    /// Whether the platform (OpenShift) assigns the user and groups instead of the spec's defaults. This
+    /// Whether the platform (OpenShift) assigns the user and group IDs, overriding the spec's defaults. This
     /// never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub assigned_user: bool,

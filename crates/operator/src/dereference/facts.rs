@@ -26,7 +26,7 @@ pub struct ClusterFacts {
     pub cluster: String,
     /// How many members the user wants; 0 stops the cluster.
     pub instances: u32,
-    /// The members in the current settings. This is only needed while `instances` is 0.
+    /// The members that the settings ConfigMap lists now. Only needed while `instances` is 0.
     pub planned_members: BTreeSet<String>,
     /// How many replicas the StatefulSet has; `None` when there is none.
     pub replicas: Option<u32>,
@@ -36,12 +36,11 @@ pub struct ClusterFacts {
     pub refused_pods: BTreeMap<String, PodObstacle>,
     /// The leader in the record; `None` when there is none or the record is not known.
     pub leader: Option<String>,
-    /// Whether that leader accepts writes.
+    /// Whether `leader` accepts writes.
     pub writable: bool,
     /// Whether the record is known and says that there never was data.
     pub uninitialised: bool,
-    /// The members in any electorate of the record. An electorate is a set of standbys that acknowledge
-    /// commits.
+    /// The members in any of the record's electorates (the sets of standbys that acknowledge commits).
     pub in_any_electorate: BTreeSet<String>,
     /// If the record is unknown, every current or former member with a volume, because any of them may have
     /// the newest data. Empty otherwise.
@@ -54,7 +53,7 @@ pub struct ClusterFacts {
     pub when_short: WhenShort,
     /// How long a pod may stay unscheduled before its volume is deleted. `None` means forever.
     pub replace_after: Option<Duration>,
-    /// The digest of its certificates that each existing or expected member has reported.
+    /// For each existing or expected member, the digest of the certificates that it has reported using.
     pub certificates: BTreeMap<String, Option<String>>,
     /// Zones of the members' nodes, as far as the operator may read them.
     pub zones: BTreeMap<String, String>,
@@ -94,7 +93,6 @@ pub struct MemberFacts {
 pub struct ClaimFacts {
     pub uid: String,
     pub terminating: bool,
-    /// The claim has a volume.
     pub bound: bool,
     /// The claim is older than the last change of the claim template.
     pub outdated: bool,
@@ -109,7 +107,6 @@ pub enum VolumeLocation {
     Anywhere,
     /// Only this node can use the volume, and the node exists.
     On(String),
-    /// The volume's node is gone.
     Gone(String),
     /// An administrator has declared the volume's node out of service.
     OutOfService(String),
@@ -203,13 +200,11 @@ impl ClusterFacts {
     }
 }
 
-/// The hash of the template that a pod or StatefulSet was made from. [`crate::build::pod::template`] writes
-/// it.
+/// The hash that [`crate::build::pod::template`] wrote into the metadata of a pod or pod template.
 pub fn template_hash(metadata: Option<&ObjectMeta>) -> Option<&str> {
     metadata?.annotations.as_ref()?.get(TEMPLATE_HASH).map(String::as_str)
 }
 
-/// Whether the scheduler found no node for a pod.
 pub fn is_unscheduled(pod: &Pod) -> bool {
     let assigned = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()).is_some();
     !assigned && scheduling_failure(pod).is_some()
@@ -246,9 +241,9 @@ fn is_writable(
     is_ready && (is_open(IpFamily::V4) || is_open(IpFamily::V6))
 }
 
-/// Returns the standbys that the leader of the current epoch reports as streaming. Asynchronous mode records
-/// no standbys in the electorate, so these count as current copies instead. A report from an earlier leader
-/// may be out of date and is ignored.
+/// Returns the standbys that the leader of the current epoch reports as streaming. In asynchronous mode the
+/// electorate is empty, so these standbys count as the up-to-date copies of the data. A report from an
+/// earlier leader may be out of date and is ignored.
 fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSet<String> {
     let Some(status) = &cluster.status else { return BTreeSet::new() };
     let leader = record.leader.as_ref().map(|leader| leader.name.0.as_str());
@@ -285,8 +280,8 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())
 }
 
-/// Whether a claim is older than the StatefulSet, and thus than its claim template, which only a new
-/// StatefulSet can change (K13).
+/// Whether a claim predates the current claim template. Changing that template recreates the StatefulSet, so
+/// the claim is compared with the StatefulSet's creation time (K13).
 fn is_outdated(claim: &PersistentVolumeClaim, observed: &ObservedObjects) -> bool {
     let made = claim.metadata.creation_timestamp.as_ref();
     let set = observed.stateful_set.as_ref().and_then(|set| set.metadata.creation_timestamp.as_ref());
@@ -350,9 +345,8 @@ fn member_facts(
             let age = pod.metadata.creation_timestamp.as_ref().map_or(Duration::ZERO, since);
             let ready = seen.ready == Some(true) && !seen.finished;
             let report = reported.iter().find(|member| member.name == seen.name);
-            // Ignore a report about an older spec, because the parameters may have changed since. Old agents
-            // do not send `observedGeneration`. Their reports must count, because an operator upgrade does
-            // not replace them.
+            // Ignore a report about an older spec, because the parameters may have changed since. Accept a
+            // report without `observedGeneration`: old agents, which outlive an operator upgrade, omit it.
             let pending = report
                 .filter(|member| {
                     member.observed_generation.is_none_or(|seen| Some(seen) >= cluster.metadata.generation)
@@ -381,7 +375,7 @@ fn member_facts(
         .collect()
 }
 
-/// The `deletionTimestamp` of a pod is the end of its grace period, not the time of the request.
+/// Subtracts the grace period, because a pod's `deletionTimestamp` marks the end of that period.
 fn deletion_requested_at(pod: &Pod) -> Option<Time> {
     let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
     pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok().map(Time)

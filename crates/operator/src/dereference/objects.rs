@@ -29,7 +29,6 @@ pub struct ObservedObjects {
     /// Volume claims of members and of former members.
     pub claims: Vec<PersistentVolumeClaim>,
     pub certificates: CertificateSecrets,
-    /// The Secret with the superuser's password.
     pub superuser: Option<Secret>,
     /// The Secret with the application's password.
     pub app: Option<Secret>,
@@ -48,8 +47,7 @@ pub struct ObservedObjects {
     pub references: String,
     /// The ConfigMap in which the operator stores pod templates and choices. Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The settings of the members. They are only read to derive choices that are not stored, and to know the
-    /// members of a stopped cluster.
+    /// The members' settings. They are read only if no choices are stored or `spec.instances` is 0.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,
@@ -96,8 +94,8 @@ impl ObservedObjects {
     }
 
     /// Whether the cluster certainly has no data yet. Only then does the operator create a record. If volumes
-    /// exist, a missing record was lost, and [`crate::lost_record`] or an administrator must restore it
-    /// (K15).
+    /// exist, a missing record counts as lost, and [`crate::lost_record`] or an administrator has to restore
+    /// it instead (K15).
     pub fn is_new_cluster(&self) -> bool {
         matches!(self.record, RecordRead::Missing) && self.claims.is_empty() && self.stateful_set.is_none()
     }
@@ -122,8 +120,8 @@ impl ObservedObjects {
         self.template_memory().last_good?.spec
     }
 
-    /// Discards the last good template if it has access to the node that the running members lack. Any user
-    /// who may write ConfigMaps could have planted it.
+    /// Discards the last good template if it grants more access to the node than the running members have.
+    /// Any user who may write ConfigMaps could have forged that template.
     pub fn forget_untrusted_template(&mut self) {
         let Some(last_good) = self.template_memory().last_good else { return };
         let in_force = self.stateful_set.as_ref().map(|set| set.spec.template.clone());

@@ -14,14 +14,13 @@ use super::{
 };
 use crate::admission::advise;
 
-/// Younger pods have no obstacle reported, because most startup problems resolve themselves.
+/// No obstacle is reported for a younger pod, because most startup problems resolve themselves.
 pub const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Reasons of the kubelet's warnings about a pod whose containers cannot start yet.
 pub const NOT_STARTED: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
-/// Parts of registry errors that a retry cannot fix: the image or registry does not exist, or access is
-/// denied.
+/// Substrings of permanent registry errors: the image or registry does not exist, or access is denied.
 const NO_SUCH_IMAGE: [&str; 9] = [
     "not found",
     "manifest unknown",
@@ -40,7 +39,7 @@ pub enum PodObstacle {
     Template(String),
     /// The template is right, but something else must be corrected: `spec.storage`, a quota, a policy.
     Elsewhere(String),
-    /// The pod waits for something that may still come.
+    /// The pod waits for something that may still arrive, such as a node, a volume or an image.
     Waiting(String),
 }
 
@@ -56,7 +55,6 @@ impl PodObstacle {
         Self::Elsewhere(format!("Kubernetes does not create the pod: {why}; {}", advise(why)))
     }
 
-    /// Finds what keeps a pod of this age from becoming ready.
     pub fn find(pod: &Pod, age: Duration, observed: &ObservedObjects) -> Option<Self> {
         if age < REPORTED_AFTER {
             return None;

@@ -1,7 +1,7 @@
 //! The ConfigMaps and Secrets that `spec.podTemplate` names.
 //!
 //! A template that was rolled back may work once one of these objects is created or corrected. So the
-//! operator stores their versions with the template, and tries it again when they change (K12).
+//! operator stores their versions with the template, and retries the template when they change (K12).
 
 use std::collections::BTreeSet;
 

@@ -8,8 +8,8 @@ pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
 const GIVEN_UP_REFERENCES: &str = "bad-references";
-/// Identifies a rollback that an older operator made although the pod only waited for a node. Such a rollback
-/// is ignored.
+/// A stored rollback with this text in its reason is ignored. It comes from an older operator, which also
+/// rolled back when a pod was merely waiting for a node.
 const WAITED_FOR_A_NODE: &str = ": Unschedulable: ";
 
 #[derive(Clone, Debug, Default, PartialEq)]

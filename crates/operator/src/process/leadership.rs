@@ -48,8 +48,7 @@ impl ReplicaLeadership {
         }
     }
 
-    /// Waits until this replica may no longer act, because another one leads or its deadline has passed
-    /// without a renewal.
+    /// Waits until another replica leads, or this replica has failed to renew the Lease in time.
     pub(super) async fn wait_until_lost(&mut self) {
         if let Some(lead) = &mut self.lead {
             lead.lost().await;

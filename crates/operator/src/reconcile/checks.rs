@@ -66,8 +66,8 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record if all members send their copies. If that fails, the reconciliation continues with
-/// the reason, which goes into the status. It continues with `None` if the record is not lost.
+/// Restores a lost record if all members send their copies. `Continue(Some(why))` means that this failed, and
+/// `why` goes into the status. `Continue(None)` means that the record is not lost.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,

@@ -89,8 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// The conditions of a cluster with two healthy repositories, after merging `change` into the second
-    /// one's report.
+    /// The conditions for two healthy repositories, with `change` merged into the second report.
     fn conditions_with(change: &Value) -> Vec<WantedCondition> {
         let spec = |name: &str| json!({"name": name, "gcs": {"bucket": name, "credentialsSecret": "key"}});
         let last =

@@ -94,8 +94,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
 }
 
-/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode any of them may be
-/// elected.
+/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode one member suffices.
 fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
     let facts = &inputs.observed.facts;
     if record.has_lease() {
@@ -221,7 +220,7 @@ fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
         let message = format!("asynchronous: {ready} standbys stream, a commit waits for none");
         (ready > 0 || facts.instances == 1, message)
     } else if current.members.is_empty() && facts.instances > 1 {
-        // The cluster should have standbys. Without one in the electorate, losing the leader loses data.
+        // The spec asks for standbys, but none is in the electorate, so losing the leader loses data.
         let message =
             "the leader is alone in its electorate: a failover is not possible until a standby streams";
         (false, message.to_owned())
@@ -265,8 +264,8 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
 }
 
-/// Warns about a clear-text password in `postgres.hba`. It is visible to all who can read the resource, and
-/// appears in the server's log after a failed login.
+/// Warns about a clear-text password in `postgres.hba`. Anyone who can read the resource sees such a
+/// password, and it appears in the server's log after a failed login.
 fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     let mut lines = spec.postgres.hba.iter().enumerate();
     let (index, option) = lines.find_map(|(index, line)| Some((index, hba::clear_text(line)?)))?;
@@ -275,9 +274,9 @@ fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     ))
 }
 
-/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. `why`
-/// begins with the field if the agent refused, and with the file name if PostgreSQL did. `in_force` says
-/// whether the cluster is running with earlier values.
+/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. For a
+/// refused line, `why` names the spec's field if the agent refused it, and the file if PostgreSQL did.
+/// `in_force` says whether the cluster is running with earlier values.
 fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     let (what, field) = if why.contains("spec.postgres.hba[") && why.contains(" Secret ") {
         ("lines of pg_hba.conf", "the Secret or spec.postgres.hba")

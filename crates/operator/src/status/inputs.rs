@@ -17,7 +17,7 @@ pub struct StatusInputs<'a> {
     pub progress: Progress,
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
-    /// A member that should be replaced on another node but may not be, and why.
+    /// A member whose replacement is needed but blocked, and why.
     pub held: Option<(String, String)>,
     /// Why the spec or an object was refused: reason and message.
     pub refusal: Option<(&'static str, String)>,

@@ -1,8 +1,8 @@
 //! Chooses values for omitted fields: the version, the images (K24), and from where the superuser may log in.
 //!
 //! Earlier choices are stored ([`Choices`]). They are missing if an older operator created the cluster or a
-//! user deleted the ConfigMap. The operator then derives them from the StatefulSet and the members' settings,
-//! which members cannot write either.
+//! user deleted the ConfigMap. The operator then derives them from the StatefulSet and the members' settings.
+//! Both are safe sources, because a compromised member cannot write them.
 
 use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::Container;
@@ -22,8 +22,7 @@ use crate::{
 /// The earlier choices for a cluster, and which of them may change now.
 #[derive(Clone, Debug, Default)]
 pub struct EarlierChoices {
-    /// `None` before there is data, so that the user can still change the version or image of a cluster that
-    /// fails to initialize.
+    /// `None` before there is data, so that version and image can still change if initialization fails.
     pub choices: Option<Choices>,
     pub update: ImageUpdate,
 }
@@ -35,8 +34,8 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // Once every member has run with the user's own image, forget the operator's former image. Removing
-        // `spec.image` then selects the newest default. Before that, removing it restores the former image.
+        // Forget the operator's former image once every member has run with `spec.image`. Removing
+        // `spec.image` restores the former image until then, and selects the newest default afterwards.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -87,6 +86,7 @@ pub fn choose(
 }
 
 /// The lowest agent revision that supports this spec. Members with an older agent are replaced.
+/// `postgres.superuserLogin` does not count: a condition asks the user to replace the members instead.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
@@ -96,8 +96,8 @@ fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
     SpecRefusal::NoImage { major, known }
 }
 
-/// Derives the choices of a cluster that has none stored. Members can write the status, so it is used only as
-/// the last resort and only for the major version, which can merely select one of the operator's own images.
+/// Derives the choices of a cluster that has none stored. Members can write the status, so it is only the
+/// last resort for the major version. A forged version can merely select one of the operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();

@@ -26,15 +26,14 @@ pub struct ValidatedCluster {
     pub image: String,
     /// The validated PostgreSQL parameters.
     pub parameters: BTreeMap<String, String>,
-    /// The parsed `spec.podTemplate`.
     pub pod_template: Option<PodTemplateSpec>,
-    /// Why that pod template is refused. The last good one stays in effect then.
+    /// Why `pod_template` is refused. The last good template stays in effect then.
     pub pod_template_refusal: Option<String>,
     /// The value of the annotation that requests a restart of all members.
     pub restarted_at: Option<String>,
     /// The value of the annotation that requests another certificate authority.
     pub rotate_ca: Option<String>,
-    /// Members for which that rotation does not wait.
+    /// Members that a rotation of the certificate authority does not wait for.
     pub rotate_ca_without: BTreeSet<String>,
     pub platform: Platform,
     pub promote: Option<api::settings::ForcedPromotion>,
@@ -56,8 +55,7 @@ impl ValidatedCluster {
         self.spec.postgres.superuser_login.unwrap_or(self.choices.superuser_login)
     }
 
-    /// Why the superuser logs in over the network although the spec does not say so: reason and message for a
-    /// condition.
+    /// Reason and message for a condition, if the superuser has a network login that the spec does not set.
     pub fn superuser_over_network(&self) -> Option<(&'static str, String)> {
         match self.spec.postgres.superuser_login {
             None if self.choices.superuser_login == SuperuserLogin::Network => Some((

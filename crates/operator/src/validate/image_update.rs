@@ -133,7 +133,7 @@ fn postpone_to_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> Ima
     })
 }
 
-/// Whether the annotation requests a restart of all members that their pod template does not have yet.
+/// Whether the restart annotation has a value that is not in the StatefulSet's pod template yet.
 fn is_restart_requested(observed: &ObservedCluster) -> bool {
     let requested =
         observed.cluster.metadata.annotations.as_ref().and_then(|all| all.get(labels::RESTARTED_AT));

@@ -58,8 +58,7 @@ impl std::str::FromStr for MaintenanceWindow {
     }
 }
 
-/// Parses the time at the beginning of a text, in minutes after midnight. Returns the rest of the text as
-/// well.
+/// Parses the time at the beginning of a text. Returns the minutes after midnight and the rest of the text.
 fn parse_time(text: &str) -> Result<(u16, &str), String> {
     let text = text.trim_start();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':').unwrap_or(text.len());

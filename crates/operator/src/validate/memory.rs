@@ -1,9 +1,8 @@
 //! Estimates how much memory PostgreSQL needs with its parameters, and checks the limit of the container.
 //!
-//! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum would get every
-//! member killed under load, so it is refused. `work_mem` and `maintenance_work_mem` limit operations that
-//! may never run. They are counted once each, and only for the pod's default request and for the warning
-//! about small nodes.
+//! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum is refused, because
+//! it would get every member killed under load. `work_mem` and `maintenance_work_mem` limit operations that
+//! may never run, so each counts once, and only for the default request and the small-node warning.
 //!
 //! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. A
 //! parameter value that cannot be parsed counts as the default, because PostgreSQL validates it later.
@@ -15,14 +14,14 @@ use api::{PostgresClusterSpec, Size};
 const MIB: u64 = 1 << 20;
 /// Memory of the agent, the supervisor and a server with the smallest parameters.
 const BASE: u64 = 64 * MIB;
-/// The first entries of [`parts`], which are always in use.
+/// How many leading entries of [`parts`] are always in use.
 const SURELY_USED: usize = 3;
 
 pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {
     spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string())).collect()
 }
 
-/// Parses the value of a parameter as bytes. `unit` is the unit of a number without one.
+/// Parses the value of a parameter as bytes. A number without a suffix is multiplied by `unit`.
 fn parse_bytes(value: &str, unit: u64) -> Option<u64> {
     let value = value.trim();
     let end = value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len());

@@ -49,8 +49,7 @@ pub(super) fn check(
     Ok(Some(template))
 }
 
-/// Returns the first field of `written` that was lost in deserialization, so that a misspelled field is not
-/// silently dropped.
+/// Returns the first field of `written` that deserialization dropped, such as a misspelled one.
 fn unknown_field(path: &str, written: &Value, understood: &Value) -> Option<String> {
     let says_nothing = |value: &Value| match value {
         Value::Null => true,

@@ -7,7 +7,7 @@ use api::{
 
 use super::maintenance_windows::WindowError;
 
-/// The text is what the user sees in the condition and in the Event.
+/// Users see these messages in the condition `SpecValid` and in an Event.
 #[derive(Debug, thiserror::Error)]
 pub enum SpecRefusal {
     /// The object lacks metadata that every API server writes.

@@ -14,8 +14,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // Keep `spec.backup` set after the restore. Removing pgBackRest would change the template and replace all
-    // pods.
+    // Set `spec.backup` even after the restore: removing pgBackRest from the template would replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);

@@ -120,7 +120,6 @@ pub(crate) fn nothing() -> ObservedObjects {
     }
 }
 
-/// The Lease that stores this record.
 pub(crate) fn lease(record: &Value) -> Value {
     json!({
         "metadata": {"name": "pg", "uid": "lease", "resourceVersion": "1",

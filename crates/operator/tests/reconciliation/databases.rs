@@ -45,8 +45,8 @@ impl InMemoryApiServer {
             return state.0.remove(&key);
         }
         let mut object = state.0.get(&key).cloned().unwrap_or_else(|| json!({"metadata": {"uid": key}}));
-        // Replacing entire fields is close enough for these tests, except for the merge patch of the
-        // settings.
+        // These tests can treat a write as replacing entire fields. Only metadata and the data of ConfigMaps
+        // are merged by key.
         for (field, value) in sent.as_object().unwrap() {
             match (field.as_str(), value) {
                 ("metadata", Value::Object(metadata)) => {
@@ -100,7 +100,7 @@ impl InMemoryApiServer {
         self.get(key).unwrap()["metadata"]["finalizers"].clone()
     }
 
-    /// Reconciles the cluster `pg`. The context holds no state that a direct call depends on.
+    /// Reconciles the cluster `pg`. A fresh context will do, because `reconcile_resources` keeps no state.
     async fn reconcile(&self) -> Option<Action> {
         reconcile_resources(&self.context(), "shop", "pg", &BTreeSet::new()).await.unwrap()
     }
@@ -113,7 +113,6 @@ impl InMemoryApiServer {
         self.0.lock().unwrap().1
     }
 
-    /// An entry of a Secret.
     fn secret(&self, name: &str, key: &str) -> String {
         let secret = self.get(&format!("secrets/{name}")).unwrap();
         let value = STANDARD.decode(secret["data"][key].as_str().unwrap());

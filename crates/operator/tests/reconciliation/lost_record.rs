@@ -1,5 +1,4 @@
-//! Tests which members are asked about a lost record (the content of the cluster's Lease), and which copy is
-//! restored.
+//! Tests which members are asked about a lost record (the content of the Lease), and which copy is restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -46,8 +46,8 @@ fn pod_fields_of_newer_kubernetes_versions_are_accepted() {
     accepted(&format!("  podTemplate: {{spec: {{containers: [{{name: side, {rules}}}]}}}}"));
 }
 
-/// Reconciles the server certificate. Returns its host name if the user's certificate is in use, and the
-/// refusal message.
+/// Reconciles the server certificate. Returns the host name in the user's certificate if that certificate is
+/// in use, and the refusal message.
 fn reconcile(
     cluster: &PostgresCluster,
     objects: &mut ObservedObjects,

@@ -109,7 +109,7 @@ fn a_claim_identifies_the_clusters_data() {
     }
 }
 
-/// Agents of the released version read what today's operator writes.
+/// Agents of a released version must be able to read what the current operator writes.
 #[test]
 fn member_settings_stay_compatible() {
     for (folder, cluster) in clusters() {

@@ -108,7 +108,6 @@ impl RotationSimulation {
         }
     }
 
-    /// Every member loads all published certificates.
     fn reload_all(&mut self) {
         for member in self.members.values_mut() {
             (0..3).for_each(|which| member.load(&self.published, which));
@@ -116,7 +115,6 @@ impl RotationSimulation {
         self.assert_mutual_trust();
     }
 
-    /// Asserts that every member trusts the certificates of every other member.
     fn assert_mutual_trust(&self) {
         for (server, shown) in &self.members {
             for (client, asking) in &self.members {
@@ -220,8 +218,8 @@ fn k10_a_rotation_skips_a_listed_silent_member_which_can_return_later() {
         completed.extend(world.next().rotation.completed);
         world.reconcile();
         world.now += SignedDuration::from_hours(1);
-        // pg-2 answers, so it takes part although the annotation lists it. Check trust without the absent
-        // pg-1.
+        // pg-2 answers, so it takes part although the annotation lists it. pg-1 is absent, so it is left out
+        // of the reload and of the trust check.
         world.members.remove("pg-1");
         world.reload_all();
         world.members.insert("pg-1".into(), away.clone());

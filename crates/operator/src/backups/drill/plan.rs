@@ -16,15 +16,14 @@ use kube::ResourceExt as _;
 
 use crate::dereference::facts::{pod_phase, scheduling_failure};
 
-/// How long the restoring member may keep failing. It retries meanwhile, because the object store may be
-/// unavailable only briefly.
+/// How long the restoring member may keep failing and retrying, since the object store may be down briefly.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the member may take to start, since a node or a volume may have to be provisioned first.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DrillStep {
-    /// There is nothing to do for this long, or until the next watch event if `None`.
+    /// Nothing is due for this long. `None` waits for the next watch event.
     Wait(Option<Duration>),
     /// A drill is due. This status must be written first.
     Begin(RestoreDrillStatus),
@@ -54,7 +53,7 @@ impl DrillState {
     }
 }
 
-/// Decides the next step. `has_temporary` says whether the temporary cluster exists.
+/// `has_temporary` says whether the drill's temporary cluster exists.
 pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestamp) -> DrillStep {
     let drill = cluster.spec.backup.as_ref().and_then(|backup| backup.restore_drill.as_ref());
     let status = cluster.status.as_ref().and_then(|status| status.restore_drill.clone()).unwrap_or_default();
@@ -150,7 +149,7 @@ pub(super) fn advance(
     RestoreDrillStatus { running: Some(running), ..before }
 }
 
-/// The API server stores no fractions of a second.
+/// Truncates a time, because the API server stores no fractions of a second.
 fn whole_seconds(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }

@@ -52,7 +52,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
         backup: Some(Backup { repositories: vec![repository.for_reader(&name)], ..Backup::default() }),
         pod_template: spec.pod_template.as_ref().and_then(pod_template),
         deletion_policy: DeletionPolicy::Delete,
-        // Everything else has its default.
+        // Deserializing a minimal spec gives all other fields their defaults.
         ..serde_json::from_value(least).ok()?
     };
     let metadata = ObjectMeta {
@@ -115,8 +115,8 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     }
 }
 
-/// The user's pod template without labels, annotations and sidecars, through which other programs could
-/// mistake the pod for a member of the original. Affinity, spreading and priority are dropped, too.
+/// The user's pod template without labels, annotations and sidecars, because these could make other programs
+/// treat the pod as a member of the original. Affinity, spreading and priority are dropped, too.
 fn pod_template(template: &Value) -> Option<Value> {
     const DROPPED: [&str; 4] = ["affinity", "topologySpreadConstraints", "priorityClassName", "priority"];
     let mut spec: BTreeMap<String, Value> = serde_json::from_value(template.get("spec")?.clone()).ok()?;

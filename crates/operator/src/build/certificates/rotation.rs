@@ -1,10 +1,10 @@
 //! Replaces the cluster's certificate authority in two phases, without a restart (K10).
 //!
-//! The first phase publishes the new authority beside the old one, and the second signs with it. All state is
-//! in Secrets: the authority's Secret has the current authority and its successor, and the Secrets of the
-//! certificates have the published bundle of trusted authorities. A member acknowledges a bundle by reporting
-//! the digest of all published certificates in `status.members[].certificates`. The operator never signs with
-//! an authority that a member does not trust, and never removes one whose certificate a member still uses.
+//! The first phase publishes the new authority beside the old one, and the second signs with the new one. All
+//! state is in Secrets: one holds the current authority and its successor, and each certificate's Secret
+//! holds the bundle of trusted authorities. A member acknowledges a bundle by reporting the digest of all
+//! published certificates in `status.members[].certificates`. The operator never signs with an authority that
+//! a member does not trust, and never removes an authority while a member still uses a certificate from it.
 //! The tests are in `tests/reconciliation/rotation.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
 
 /// The keys of the current authority's certificate and private key in the Secret.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
-/// The same keys for the successor.
+/// The keys of the successor's certificate and private key.
 pub(super) const NEXT: (&str, &str) = ("next.crt", "next.key");
 
 /// For each member, the digest of the certificates that it uses.
@@ -61,9 +61,9 @@ pub(super) struct Authorities {
     pub(super) published_at: Option<Timestamp>,
     /// The authorities that members and clients trust.
     pub(super) bundle: Bundle,
-    /// Whether every member trusts the current authority, and clients had time to read it.
+    /// Whether every member trusts the current authority, and clients have had time to load it.
     pub(super) trusted: bool,
-    /// Members that have not acknowledged the bundle and that the user has told the rotation to skip.
+    /// Members that have not acknowledged the bundle and are listed in the annotation `rotate-ca-without`.
     left_behind: BTreeSet<String>,
     pub(super) progress: RotationProgress,
 }
@@ -76,8 +76,8 @@ fn listed(names: &BTreeSet<String>) -> String {
     names.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
-/// Advances the rotation by one step. Given a set of authorities, `issuers` returns those that signed the
-/// certificates in `existing`.
+/// Advances the rotation by one step. `issuers` selects from a set of authorities the ones that may have
+/// signed the certificates in `existing`.
 pub(super) fn rotate(
     cluster: &ValidatedCluster,
     existing: &CertificateSecrets,
@@ -101,8 +101,8 @@ pub(super) fn rotate(
     let published = published_bundle(existing);
     let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
     let silent = silent_members(existing, members);
-    // The rotation does not wait for silent members that the user has listed. They read their Secrets when
-    // they return.
+    // A silent member has not acknowledged the bundle. The rotation skips it if the user has listed it in the
+    // annotation `rotate-ca-without`. Such a member reads the current Secrets when it returns.
     let left_behind = &silent & &cluster.rotate_ca_without;
     let silent = &silent - &left_behind;
     let mut in_use = issuers(&trusts);
@@ -245,8 +245,7 @@ fn silent_members(existing: &CertificateSecrets, members: &Acknowledgements) -> 
     members.iter().filter(|(_, digest)| !is_current(digest)).map(|(name, _)| name.clone()).collect()
 }
 
-/// The digest that a member reports when it uses all published certificates; `None` while a Secret is
-/// missing.
+/// The digest that a member reports once it uses all published certificates. `None` if a Secret is missing.
 pub fn expected_acknowledgement(existing: &CertificateSecrets) -> Option<String> {
     let mut pairs = BTreeMap::new();
     for (kind, secret) in existing.leaves() {

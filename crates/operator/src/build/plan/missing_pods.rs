@@ -3,8 +3,8 @@
 //! That controller doubles its backoff after each failure, up to 1000 s. Failures are common: a quota is
 //! exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The controller
 //! does not notice when the cause goes away, so a member could be missing for a quarter of an hour. Any
-//! change of the StatefulSet triggers a retry, so the operator changes an annotation that has no other effect
-//! (`docs/decisions/0025-asking-for-pods-again.md`).
+//! change of the StatefulSet triggers a retry, so the operator changes an otherwise unused annotation. See
+//! `docs/decisions/0025-asking-for-pods-again.md`.
 
 use jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 

@@ -14,7 +14,7 @@ use crate::dereference::facts::{ClaimFacts, ClusterFacts, MemberFacts, VolumeLoc
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplacementStep {
     None,
-    /// This member has to be replaced but may not be yet.
+    /// The member has to be replaced, but something still blocks that.
     Held {
         pod: String,
         why: String,

@@ -1,8 +1,8 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
 //! Members restart one at a time, while all others are ready: standbys first, from the highest ordinal, and
-//! the leader last. The leader restarts in place, which takes about a second. Switching over instead might
-//! never finish, because some parameters must be lowered on the primary before its standbys (P19).
+//! the leader last. The leader restarts in place, which takes about a second. A switchover would not always
+//! help: some parameters must be lowered on the primary first, and only then on its standbys (P19).
 
 use crate::dereference::facts::ClusterFacts;
 

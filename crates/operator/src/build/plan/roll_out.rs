@@ -11,14 +11,14 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
-    /// Every pod has the template.
+    /// Every pod has the active template.
     Done,
     /// The next pod must wait, for this reason.
     Wait(String),
     /// This member gives up the leadership and leaves the electorate; then its pod is deleted.
     Replace {
         pod: String,
-        /// The deletion, once the member may stop.
+        /// `None` until the member may stop.
         delete: Option<PodDeletion>,
     },
 }

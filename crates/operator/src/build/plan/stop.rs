@@ -1,8 +1,7 @@
-//! Stops a cluster with `instances: 0`. The first member becomes the leader, then the standbys stop, and the
-//! leader stops last.
+//! Stops a cluster whose spec has `instances: 0`.
 //!
-//! This leaves the newest data on the first member, so the cluster can start again with any number of
-//! members.
+//! The first member (ordinal 0) becomes the leader, then the standbys stop, and the leader stops last. This
+//! leaves the newest data on the first member, so the cluster can start again with any number of members.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,8 +10,8 @@ use api::{WhenShort, names};
 use super::{actions::Progress, scaling::Scaling};
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
-/// How long the operator waits for a standby to terminate before it stops the leader. A pod on a lost node
-/// never terminates.
+/// How long the operator waits for a standby to terminate before it stops the leader. The limit is needed
+/// because a pod on a lost node never terminates.
 const STANDBY_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member may be unready before the cluster counts as broken. Both members of a switchover are
 /// unready for a moment.
@@ -30,8 +29,8 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
-    // A broken cluster must stop, too. Its next start then includes every member that may have the newest
-    // data.
+    // If the leader or the first member is broken, stop all members at once. The next start then includes
+    // every member that may have the newest data.
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {

@@ -1,9 +1,9 @@
 //! Decides which pod template the StatefulSet uses.
 //!
 //! Every new pod gets the StatefulSet's current template, so pausing a roll-out is not enough when that
-//! template is bad. Instead the operator restores the last good template (K12). It tries again when the spec
-//! changes, or an object that the template refers to. Templates are compared by the hash of their inputs, so
-//! that an operator upgrade replaces no pod.
+//! template is bad. Instead the operator restores the last good template (K12). It tries the new template
+//! again when the spec or an object that the template refers to changes. Templates are compared by the hash
+//! of their inputs, so that an operator upgrade replaces no pod.
 
 use std::time::Duration;
 
