@@ -28,7 +28,7 @@ impl ReconcileMetrics {
         registry.register("operator_restore_drills", drills, self.restore_drills.clone());
         let refused = "1 while the API server refuses this replica's identity";
         registry.register("operator_identity_refused", refused, self.refused.clone());
-        registry.register("operator_leading", "1 while this replica works", self.leading.clone());
+        registry.register("operator_leading", "1 while this replica leads", self.leading.clone());
     }
 
     pub fn count_reconciliation(&self) {

@@ -28,6 +28,6 @@ pub(crate) async fn write(
         "metadata": {"uid": settings.metadata.uid},
         "data": BTreeMap::from([(key, value)]),
     });
-    merge_patch(calls, "write beside the settings", &settings, &patch).await?;
+    merge_patch(calls, "patch the settings ConfigMap", &settings, &patch).await?;
     Ok(true)
 }

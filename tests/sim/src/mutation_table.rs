@@ -1,9 +1,11 @@
-//! Builds the table of mutations: each rule, the invariant that fails without it, and after how many seeds.
+//! Builds the table of mutations. A mutation switches off one rule of the protocol, to show that it is needed.
 //!
-//! If no invariant fails without a rule, the table must show the rule's purpose. A redundancy rule names a
-//! second rule, and some seed must fail without both but pass with either one. A progress rule names a cost
-//! that must rise without it on the same seeds. If data is lost without a redundancy or progress rule, the
-//! check of the table fails.
+//! Each rule has one of three purposes:
+//! - Safety: with the rule off, some seed must violate an invariant.
+//! - Redundancy: it backs up a second rule. Some seed must fail with both off, but pass with only one off.
+//! - Progress: with the rule off, a named cost must rise on the same seeds.
+//!
+//! Switching off a single redundancy or progress rule must never lose data.
 
 use std::fmt::Write;
 
@@ -17,7 +19,7 @@ const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
 /// How many seeds must run without a loss when a redundancy or progress rule is switched off.
 const COMPARED_SEEDS: u64 = 150;
-/// How many more seeds are searched for a safety violation after the first that only stalls (L1).
+/// If a seed only stalls the cluster (L1), this many more seeds are tried in search of a safety violation.
 const EXTRA_SEEDS: u64 = 150;
 
 /// The number of seeds tried, and the text of the violation.
@@ -29,7 +31,7 @@ pub struct Row {
     pub mutation: &'static Mutation,
     /// The invariant that fails. For a redundancy rule, the invariant that fails when both rules are off.
     pub caught: Option<Caught>,
-    /// The "caught by" text of a redundancy or progress rule.
+    /// The text for the table's column "caught by", for a redundancy or progress rule.
     shown: String,
     /// Set if the result contradicts the mutation's declared purpose.
     pub wrong: Option<String>,
@@ -167,7 +169,7 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // If the mutation focuses on some faults, use only even seeds, whose worlds have no other faults.
+    // A mutation can name the faults that matter to it. Only even seeds are limited to those faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

@@ -17,7 +17,7 @@ const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct RestartBackoff {
-    /// The number of consecutive runs that were too short or failed to start.
+    /// The number of runs that have ended since the last healthy one began.
     failures: u32,
     due: Instant,
 }

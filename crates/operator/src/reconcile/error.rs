@@ -17,7 +17,7 @@ pub enum Error {
     Apply(#[source] ApplyError),
     #[error("cannot write the cluster's status")]
     Status(#[source] CallError),
-    #[error("cannot delete the cluster's objects")]
+    #[error("cannot change the cluster's finalizer or delete its objects")]
     Delete(#[source] CallError),
     #[error("the reconciliation timed out after {0:?}")]
     Timeout(Duration),
