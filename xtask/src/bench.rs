@@ -82,7 +82,7 @@ fn peer_image(arguments: &[String]) -> Option<&str> {
     named.filter(|named| *named != "matriarch")
 }
 
-/// Returns the name of the extra image with a steppable clock if the arguments refer to that image.
+/// If the arguments mention the PostgreSQL image whose wall clock can be stepped, returns its short name.
 fn clock_image(arguments: &[String]) -> Option<&'static str> {
     arguments.iter().any(|argument| argument.contains(clock::REFERENCE)).then_some("clock")
 }

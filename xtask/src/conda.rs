@@ -12,8 +12,9 @@ use crate::command;
 
 const PACKAGED: [&str; 2] = ["1.33.4", "1.34.3"];
 
-/// A script that behaves like the compiled `kube` (see `golang`): it runs the Kubernetes program named by the
-/// link that it was called through, or else by its first argument.
+/// A script that stands in for `kube`, the single binary into which the module `golang` compiles the
+/// Kubernetes programs. The name of the link that it is called through, or else its first argument, selects
+/// the program.
 const KUBE: &str = r#"#!/bin/sh
 name=${0##*/}
 if [ "$name" = kube ]; then name=$1; shift; fi

@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
 /// The command that runs the test on the servers of one major version.
 pub(crate) fn command(servers: &ServerRoot, arguments: &[String]) -> Result<Command> {
     let programs = workspace::tests(&["--test", "faithful"])?;
-    let mut test = programs.first().context("cargo built no test `faithful`")?.beside(servers)?;
+    let mut test = programs.first().context("cargo built no test `faithful`")?.command_inside(servers)?;
     test.args(arguments);
     Ok(test)
 }

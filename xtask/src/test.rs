@@ -168,7 +168,7 @@ fn run_layers_without_kubernetes(arguments: &Arguments) -> Result<Vec<LayerResul
         let background = scope.spawn(|| {
             // On Linux the priority belongs to the thread, and the processes that it starts inherit it.
             rustix::process::nice(19).context("lowering the priority of the simulators")?;
-            // The layer that needs a program builds it again if this fails, and reports the error then.
+            // Ignore build errors here: the layer that needs a program builds it again and reports them.
             let _ = Cache::open().and_then(|cache| RigPrograms::ensure(&cache, KUBERNETES));
             let _ = images::programs("release", &[]);
             anyhow::Ok(Layer::Sim.measure(|| Layer::Sim.run(arguments)))

@@ -59,7 +59,7 @@ struct Shared {
     table: Mutex<PeerTable>,
     /// The next announcement to send. `sent_at` and `echoes` are filled in when it is sent.
     own_announcement: watch::Sender<Option<Arc<Announcement>>>,
-    /// The notes that are sent with each announcement.
+    /// Information for users that is sent with each announcement.
     notes: Mutex<MemberNotes>,
     lost_record: LostRecordAnswer,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
@@ -142,7 +142,8 @@ impl Channel {
         self.shared.lost_record.set(kept, at);
     }
 
-    /// Sets this member's notes for users. They are sent with the next announcement.
+    /// Sets this member's notes: information for users, which elections ignore. They are sent with the next
+    /// announcement.
     pub fn note(&self, notes: MemberNotes) {
         *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
     }

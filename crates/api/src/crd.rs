@@ -26,7 +26,8 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
 
 /// Declares the maximum length of `metadata.name`, which CEL rules on the root object read. Otherwise the API
 /// server assumes an unlimited length and refuses the rules as too costly. It honors the limit only if
-/// `apiVersion`, `kind` and `generateName` are declared too. The rules enforce a lower limit than 253 (K23).
+/// `apiVersion`, `kind` and `generateName` are declared too. The declared 253 is only Kubernetes' maximum;
+/// the rules require shorter names (K23).
 fn declare_metadata_limits(root: &mut JSONSchemaProps) {
     let text =
         |max_length| JSONSchemaProps { type_: Some("string".to_owned()), max_length, ..Default::default() };

@@ -54,7 +54,8 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// Converts a schema for any scalar into the narrower int-or-string schema. Returns other schemas unchanged.
+/// Converts a schema that accepts any scalar into the narrower int-or-string schema, so that it can be
+/// compared with a released int-or-string field. Returns other schemas unchanged.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
     // No list or object can satisfy these contradictory limits, so they identify a scalar schema.

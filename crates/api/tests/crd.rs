@@ -15,7 +15,8 @@ fn the_checked_in_files_are_the_generated_ones() {
     }
 }
 
-/// The chart's admission policy needs its own copy of the list, to refuse these parameters at admission.
+/// The chart's admission policy refuses the parameters that the operator owns, so it needs a copy of their
+/// list.
 #[test]
 fn the_charts_list_of_owned_parameters_is_the_one_in_the_code() {
     use api::parameters::{OWNED, OWNED_PREFIXES};

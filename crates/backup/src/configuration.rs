@@ -120,8 +120,8 @@ pub(crate) fn render(
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
     // Otherwise a backup waits for the next checkpoint.
     out.line("start-fast", "y", "the start")?;
-    // This check prevents standbys from archiving, too. It is not needed here: every member runs
-    // `archive_command`, but only the leader passes files to pgBackRest (B3).
+    // This check refuses `archive_mode = always`, with which standbys archive, too. It is not needed here:
+    // every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
     // A request fails after this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;

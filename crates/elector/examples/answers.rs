@@ -1,5 +1,5 @@
-//! Measures a sidecar's latency at a fixed request rate. Latency counts from the time at which a request was
-//! due, so it includes the delay that earlier, slow requests cause (`docs/elector.md`).
+//! Measures the elector sidecar's latency at a fixed request rate. Latency counts from the time at which a
+//! request was due, so it includes the delay that earlier, slow requests cause (`docs/elector.md`).
 //!
 //! `cargo run --release -p matriarch-elector --example answers -- --url http://127.0.0.1:4040 \
 //! --rate 1000 --seconds 20`

@@ -1,4 +1,5 @@
-//! The guard of a term, which shows whether this process still leads, and until when.
+//! [`Lead`], a guard that this process holds for one term as leader. It shows whether the process still
+//! leads, and until when.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use kubernetes::{
 use tokio::sync::watch;
 
 /// Counts as one running task of the term until it is dropped. The Lease is released only when no task is
-/// left or the deadline has passed.
+/// left or the term's deadline has passed.
 #[derive(Debug)]
 struct ActiveWork(Arc<watch::Sender<usize>>);
 

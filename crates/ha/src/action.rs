@@ -1,4 +1,5 @@
-//! The actions that a decision can order: on the record, on the write route, and on the local PostgreSQL.
+//! The actions that a decision can order: on the record, on the routing of clients, and on the local
+//! PostgreSQL.
 //!
 //! A different part of the agent's driver executes each kind. Each kind has its own type, which is matched
 //! exhaustively, so a new action does not compile until it is handled. The driver checks an action's
@@ -32,7 +33,7 @@ pub enum Purpose {
     Narrow,
     /// Announces or cancels a switchover, or records that the leader has stopped cleanly.
     Handover,
-    /// Renews, adds or removes the lease of asynchronous mode.
+    /// Renews, adds or removes the leader's time-limited lease, which only asynchronous mode uses.
     Renew,
 }
 
@@ -40,7 +41,7 @@ pub enum Purpose {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "do", rename = "swap", rename_all = "camelCase")]
 pub struct Swap {
-    /// The version of the snapshot that the decision was made on.
+    /// The version of the Lease that the decision was based on.
     pub expect: Version,
     pub record: Box<Record>,
     pub purpose: Purpose,
@@ -156,8 +157,8 @@ pub enum RouteAction {
 pub enum ServerAction {
     /// Durably mark the promise as `Unrecorded`, then run initdb on the empty volume.
     Initialise,
-    /// Remove a data directory that was never recorded. The driver checks again that the promise says
-    /// `Unrecorded`.
+    /// Remove a data directory that initdb created but that never entered the record. The driver checks again
+    /// that the promise says `Unrecorded`.
     WipeUnrecorded,
     /// Copy the leader's data onto an empty volume.
     Clone { from: Upstream },

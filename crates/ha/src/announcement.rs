@@ -90,8 +90,8 @@ pub struct Announcement {
     /// The epoch whose leader the sender suspects. It seals itself once enough peers agree (pre-vote).
     pub suspects: Option<Epoch>,
     /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
-    /// for a timeout. It is set only if no older life on this volume can still run. The sender's seal then
-    /// also counts for the electorates of its own term (§2).
+    /// for a timeout. It is set only if no older life on this volume can still run. In an election, the
+    /// sender's seal then also counts for the electorates in which it is the leader (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
@@ -106,7 +106,7 @@ pub struct Announcement {
     /// Confirms the newest announcement that the sender has received from each peer.
     pub echoes: BTreeMap<MemberName, Echo>,
     /// An older life of the sender may still lead somewhere. The sender's seal then counts only for
-    /// electorates in which it is a standby, not for those of its own former terms (§2).
+    /// electorates in which it is a standby, not for those in which it was the leader (§2).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_life: bool,
     /// For display only: some parameters take effect only after a restart of PostgreSQL.

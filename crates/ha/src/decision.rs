@@ -12,7 +12,7 @@ use crate::wait_reasons::Awaited;
 pub enum Refusal {
     /// The recorded leader is serving, so a switchover can change the leader without loss.
     LeaderServes,
-    /// The member is not electable or is terminating, or its data is half-rewound or was never recorded.
+    /// The member is not electable or is terminating, or its data is half-rewound or not part of the cluster.
     Unfit,
     /// Another reachable member has a longer log.
     AnotherHoldsMore { member: MemberId, position: Position },
@@ -50,7 +50,7 @@ pub enum Reason {
         /// The epoch that the election would begin.
         epoch: Epoch,
     },
-    /// The member is waiting for the end of its local log to be found.
+    /// The member does not know yet where its own WAL ends.
     WaitingForEndOfLog,
     /// The sealed members do not satisfy every electorate yet.
     ElectorateNotSatisfied {
@@ -69,7 +69,7 @@ pub enum Reason {
         epoch: Epoch,
         position: Position,
     },
-    /// The gate stays closed until enough standbys have flushed the first record (I13).
+    /// The gate stays closed until enough standbys have flushed the first WAL record (I13).
     WaitingForQuorumFlush {
         flushed: usize,
         acks: u32,
@@ -132,7 +132,8 @@ pub enum Reason {
     },
     /// PostgreSQL does not run and is started as a standby, whatever it was before.
     StartingAsStandby,
-    /// The operator is paused, so its request that this member leave is ignored. Elections go on.
+    /// The cluster is paused (`spec.paused`), so the operator's request that this member leave is ignored.
+    /// Elections go on.
     Paused,
     /// A human forces this member to lead. It first waits for an election that loses nothing.
     ForceWaits {
@@ -195,7 +196,7 @@ pub struct Decision {
     /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
     /// for a timeout.
     pub released: bool,
-    /// For the next announcement: other members may rewind to this one, once its control file shows the new
-    /// timeline (I12).
+    /// For the next announcement: other members may rewind to this one. This is true only after its control
+    /// file shows the new timeline (I12).
     pub rewind_source: bool,
 }

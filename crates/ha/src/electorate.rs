@@ -43,7 +43,8 @@ impl Electorate {
         self.satisfied_but_for(0, sealed)
     }
 
-    /// Like `satisfied_by`, but needs `missing` fewer seals. Only mutation tests pass more than 0.
+    /// Like `satisfied_by`, but needs `missing` fewer seals. Only tests that break this rule on purpose pass
+    /// more than 0.
     pub(crate) fn satisfied_but_for(&self, missing: usize, sealed: &BTreeSet<MemberId>) -> bool {
         let enough = |q| self.members.intersection(sealed).count() + missing >= q;
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)

@@ -7,7 +7,8 @@
 //! It decides which member leads, when a member seals itself, which member may promote, and when a leader
 //! must stop. State that was not observed is represented as `Unknown` and is never guessed.
 //!
-//! §, I, S, L, A and F numbers refer to `docs/protocol.md`, P and K numbers to `docs/protocol-facts.md`.
+//! References such as §3, I4 or S6 (also L, A and F) are to `docs/protocol.md`. Those with P or K are to
+//! `docs/protocol-facts.md`.
 
 pub mod action;
 pub mod announcement;

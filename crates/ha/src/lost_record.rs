@@ -1,4 +1,5 @@
-//! Decides when a deleted record may be restored without a human (§2).
+//! Decides when a deleted record may be restored without a human (§2). The members are asked for the newest
+//! record that they have seen, and the newest of the answers is restored.
 //!
 //! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
 //! stopped writing it. So the lost record can no longer change, and the answers include every write that a
@@ -7,17 +8,18 @@
 //! elected it still hold its epoch. The record is restored with its epoch, so a running primary continues.
 //!
 //! **Which members must answer.** Every current member must answer, and so must every member that the newest
-//! record names, because a silent member may have won a newer term. The recorded life of the leader may be
-//! the only one to know of its last write. So it must answer, unless a later life knows that it has ended.
+//! record names, because a silent member may have won a newer term. The leader's recorded life (the life that
+//! the record names) may be the only one to know of its last write. So that life must answer, unless a later
+//! life of the same member knows that it has ended.
 //!
 //! A former member that still has a volume may stay silent only if no later term can have begun. A term
 //! begins with an election, which needs seals, or when the recorded life of the leader raises the epoch (I3,
-//! I4). So that life must answer, and no member in the record may be sealed for a later term. In asynchronous
-//! mode elections need no seals, so former members must always answer.
+//! I4). So a later term is ruled out if that life answers and no member in the record is sealed for a later
+//! term. In asynchronous mode elections need no seals, so former members must always answer.
 //!
-//! **How to write it.** The restored record must replace the empty Lease that existed when the members were
-//! asked. A plain create request could take effect late, after the record was restored, changed and deleted
-//! again.
+//! **How to write it.** An empty Lease must exist before the members are asked, and the restored record must
+//! replace exactly that Lease. A plain create request could take effect late, after the record was restored,
+//! changed and deleted again.
 //!
 //! Besides the tests below, the simulator covers this code (`scenarios/record-rebuilt*.txt`, mutations
 //! `rebuild-…` and `names-before-keeping`), and so does the fault `record-deleted` on a real Kubernetes.
@@ -34,9 +36,9 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// How far the generation is advanced if a former member was silent. The leader may have made one more write
-/// that only the silent member has seen. Without the advance, that member would consider the restored record
-/// outdated when it returns, and would announce that to its peers.
+/// How far the generation, which counts the writes of the record, is advanced if a former member was silent.
+/// The leader may have made one more write that only the silent member has seen. Without the advance, that
+/// member would consider the restored record outdated when it returns, and would announce that to its peers.
 const GENERATION_MARGIN: u64 = 2;
 
 /// A member's answer to the question of what it knows of a lost record.
@@ -49,7 +51,8 @@ pub struct Kept {
     /// The newest record that the member has seen, from its memory or its volume.
     pub record: Option<Record>,
     pub boot: Boot,
-    /// An older life of the member that led may still run, so this life cannot answer on its behalf (§2).
+    /// An older life of this member was the leader and may still run. The current life cannot answer for it
+    /// (§2).
     pub older_life: bool,
     /// The member's seal. `None` if an older agent answered.
     #[serde(default)]
@@ -85,7 +88,7 @@ pub enum NotRebuilt {
     /// know of its last write.
     #[error("an older life of {member} may still lead, and was not heard")]
     OlderLife { member: MemberName },
-    /// Two members keep different contents of one write, so one was edited.
+    /// Two members have different records with the same epoch and generation, so one record was edited.
     #[error("members keep different contents of write {generation} of epoch {epoch}")]
     Contradiction { generation: u64, epoch: Epoch },
     /// No member has a usable record: one of an initialised cluster, with a generation number.

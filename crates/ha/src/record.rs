@@ -50,7 +50,7 @@ impl LeaderId {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// The successor, which the other candidates let go first. `None` means any member with the complete log.
+    /// The successor. The other candidates let it try first. `None` means any member with the complete log.
     pub to: Option<MemberName>,
 }
 
@@ -97,8 +97,8 @@ pub struct Record {
     /// PostgreSQL's system identifier, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_identifier: Option<u64>,
-    /// Counts the writes of this record, so that a member that has seen a higher number detects a restored
-    /// old record. 0 if an older agent, which does not count, wrote the record.
+    /// Counts the writes of this record, so that members notice when an old copy is restored: they have seen
+    /// a higher number. 0 if an older agent, which does not count, wrote the record.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
     /// The current term; 0 before the first.
@@ -114,7 +114,8 @@ pub struct Record {
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The next transaction id when this term's gate first opened. Setting it commits the epoch (§4 step 8).
+    /// The server's next transaction id at the time when this term's gate first opened. Writing this field is
+    /// called committing the epoch (§4 step 8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].

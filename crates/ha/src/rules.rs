@@ -1,7 +1,7 @@
 //! The rules of the protocol by name, so that a simulator can switch one off and show what it prevents.
 //!
-//! That needs the cargo feature `switchable-rules`, which simulators and model checkers enable. Without it,
-//! [`Rules`] is empty, every rule holds, and the compiler removes the code that breaks one. Building the
+//! Switching needs the cargo feature `switchable-rules`, which simulators and model checkers enable. Without
+//! it, [`Rules`] is empty, every rule holds, and the compiler removes the code that breaks one. Building the
 //! images fails if a program contains [`MARK`]. `matriarch-sim --mutations` proves that each rule matters.
 
 /// A text that every program with switchable rules contains. The build searches released programs for it.
@@ -24,11 +24,11 @@ pub enum Rule {
     FreshSeals,
     /// A member seals itself only when enough peers suspect the leader, too (pre-vote, §4 step 2).
     PreVote,
-    /// The gate opens only after w members flushed the first record (I13).
+    /// The gate opens only after w members have flushed the new primary's first WAL record (I13).
     GateAfterQuorum,
     /// The gate opens only after the next transaction id was read (I13).
     GateAfterFenceXid,
-    /// Older electorates stay until the epoch is committed (I8).
+    /// Older electorates stay until the epoch is committed, which needs a quorum in the new electorate (I8).
     KeepElectorates,
     /// A new electorate is added beside the old ones, which are removed last (I9).
     JointChange,
@@ -38,7 +38,7 @@ pub enum Rule {
     RewindAfterCommit,
     /// A leader that is cut off stops itself (§5, I15).
     Fencing,
-    /// A leader whose PostgreSQL does not answer its agent is fenced like any other (§5, I15).
+    /// A leader whose PostgreSQL does not answer its agent still stops itself when it is cut off (§5, I15).
     FenceUnheard,
     /// A member that is sealed above the leader's epoch does not confirm that leader (I14).
     UnsealedConfirm,
@@ -46,11 +46,12 @@ pub enum Rule {
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A new life leads without an election only if it holds the volume's lock on the same node (§2).
+    /// A restarted leader leads on without an election only if it holds the volume's lock, and its recorded
+    /// life ran on the same node or stopped cleanly (§2).
     LeadOnNeedsLock,
     /// A former leader's seal counts for its own terms only if none of its older lives can still lead (§2).
     DoubtOlderLives,
-    /// The epoch is committed only when w members have flushed its own first record (I8).
+    /// The epoch is committed only when w members have flushed the first WAL record of that epoch (I8).
     CommitOwnEpoch,
     /// A deadline counts from before the request was sent (§5).
     DeadlineBeforeRequest,
@@ -58,19 +59,21 @@ pub enum Rule {
     NewestRecord,
     /// `synchronous_standby_names` is set only from a record that this agent has read, not a stored one (I9).
     NamesOfReadRecord,
-    /// A change of the electorate waits until the names of the previous change are in effect (I9).
+    /// A change of the electorate waits until the standby names of the previous change are in effect (I9).
     OneChangeAtATime,
     /// A member that has data rejects a record that says that the cluster never had any (K15).
     InitialiseOnlyUninitialised,
     /// A fence token is void once its member has sealed itself against that epoch (§2, I2).
     SealBindsToken,
-    /// A winner that sees its win in a watch waits for the response instead of sealing itself (§4 step 5).
+    /// A winner that sees its swap in a watch waits for the fence token instead of sealing itself
+    /// (§4 step 5).
     WaitForProof,
     /// A leader starts as a primary once per term. The token of a later swap in that term is void (§4).
     StartOnce,
-    /// A candidate checks again that the lease has expired, on the snapshot that it swaps on (§5).
+    /// In asynchronous mode, a candidate checks again that the leader's lease has expired, on the version of
+    /// the record that it swaps on (§5).
     LeaseAtWin,
-    /// An agent gains authority only by writing the lease, never by reading it (§5).
+    /// An agent gains the right to lead only by writing the lease, never by reading it (§5).
     OwnLease,
     /// A member that has confirmed the holder of a lease starts no election for a while (§5).
     KeepGrant,
@@ -82,7 +85,7 @@ pub enum Rule {
     NewestGeneration,
     /// A member does not swap on a record if a peer announces that it has seen a newer one (§2).
     HeardGeneration,
-    /// A forced promotion is for the epoch that the human saw, and no other.
+    /// A human's request to force a promotion names an epoch, and is void in every other epoch.
     ForceOnce,
     /// Until a forced leader's epoch is committed, every election needs that leader's seal (I8).
     ForceCounts,
@@ -100,9 +103,9 @@ pub enum Rule {
     ConflictIsNoLoss,
     /// A request without a response does not extend the deadline.
     UnknownProlongsNothing,
-    /// A candidate waits for a missing Lease as it would for a silent holder.
+    /// Before it creates a missing Lease, a candidate waits as long as it would for a silent holder.
     MissingIsUnknown,
-    /// A candidate also waits for a never-held Lease, which may have replaced a deleted one.
+    /// A candidate also waits before it takes a never-held Lease, which may have replaced a deleted one.
     NeverHeldIsUnknown,
     /// A holder stops acting before it asks for the release.
     StopBeforeRelease,

@@ -251,8 +251,8 @@ impl Slices {
         create: bool,
         mut seen: Option<SliceState>,
     ) -> Result<Published, CallError> {
-        // Use `seen` only if it leads to a write, which fails if `seen` is outdated. No write would confirm
-        // the results `Unchanged` and `Superseded`, so they need a fresh read.
+        // `seen` may be outdated. A write would detect that by a conflict, but the results `Unchanged` and
+        // `Superseded` involve no write. So use `seen` only if it leads to a write, and otherwise read again.
         seen = seen.filter(|current| {
             current.epoch.is_none_or(|at| at <= epoch) && !contains(&current.slice, &wanted)
         });

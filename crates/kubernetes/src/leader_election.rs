@@ -1,13 +1,14 @@
 //! Leader election over a Lease, for any program. This module drives the state machine in [`ha::election`].
 //!
-//! The driver sends the requests that the state machine asks for, each with a timeout. It feeds the answers
+//! [`Election`] sends the requests that the state machine asks for, each with a timeout. It feeds the answers
 //! and a watch of the Lease back into the state machine, and publishes who leads and until when (by
 //! `CLOCK_BOOTTIME`). The deadline counts from the start of the last successful request, and a process is
-//! never `Leading` after its deadline. The Lease is released only after the work of the term has ended
-//! (`tests::the_lease_is_released_only_after_the_work_ended`).
+//! never `Leading` after its deadline. The Lease is released only after the program has ended its work as the
+//! leader (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
 //! Candidates wait for one TTL before they acquire a Lease that is missing or was never held, because the
-//! holder of a deleted Lease may still be acting. So create the Lease beforehand, without a holder.
+//! holder of a deleted Lease may still be acting. If the Lease is created beforehand, without a holder, the
+//! candidates do not need the right `create`.
 
 mod lease;
 
@@ -124,7 +125,7 @@ pub enum ElectionCommand {
     },
 }
 
-/// The channels between an election and its owner.
+/// The channels between an election and its owner, the code that does the work of the leader.
 #[derive(Debug)]
 pub struct ElectionChannels {
     /// The election publishes every change of its view here.

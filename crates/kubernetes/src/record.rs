@@ -17,7 +17,7 @@ use k8s_openapi::{
 use std::{collections::BTreeMap, error::Error, sync::Arc};
 use thiserror::Error;
 
-/// The annotation that holds the record as JSON. The spec only mirrors parts of it.
+/// The annotation that holds the record as JSON. The Lease's spec only mirrors parts of the record.
 pub const RECORD_ANNOTATION: &str = "matriarch.dev/record";
 
 /// The annotation that marks a Lease as a [`Placeholder`] (§2).

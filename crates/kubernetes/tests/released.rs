@@ -1,4 +1,4 @@
-//! This version reads the Leases and slices of released versions, and writes Leases that they can read.
+//! This version reads the Leases and EndpointSlices of past releases, and writes Leases that those can read.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]
@@ -18,7 +18,8 @@ fn records() {
         let lease: Lease = read(&sample);
         match RecordRead::of(lease.clone()) {
             RecordRead::Known(snapshot) => {
-                // Agents treat a record as tampered with if its mirror in the spec differs.
+                // The Lease's spec repeats parts of the record. If they differ, agents treat the record as
+                // tampered with.
                 let spec = build_lease(lease.metadata, snapshot.record()).unwrap().spec.unwrap();
                 let released = lease.spec.unwrap();
                 assert_eq!(spec.holder_identity, released.holder_identity, "{}", sample.display());

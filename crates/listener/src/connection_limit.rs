@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 /// A limit on the connections of one kind. A new connection above the limit evicts the oldest one, so that no
 /// connection is refused.
 ///
-/// Use separate limits for kinds that must not evict each other, such as members and strangers.
+/// Use separate limits for kinds that must not evict each other, such as members and unauthenticated clients.
 #[derive(Debug, Clone)]
 pub struct ConnectionLimit(Arc<LimitState>);
 

@@ -24,7 +24,8 @@ use kubernetes::{CallError, Calls, Object, delete::Deletion};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long members get to shut down cleanly and archive their last WAL.
 const ORDERLY_STOP: Duration = Duration::from_secs(3);
-/// How often removing finalizers is tried. It can conflict with the members' updates of the cluster's status.
+/// How many times to try removing the finalizers. An attempt can conflict with the members' updates of the
+/// cluster's status.
 const ATTEMPTS: usize = 5;
 
 /// Handles the deletion of the namespace `scope`, or of any namespace if it is `None`. Never returns.

@@ -33,7 +33,8 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The requeue interval during a change, whose next step may depend on time alone, such as a pod's age.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The requeue interval while the cluster depends on objects that are not watched: an admission policy that
-/// refused an object, the objects that a rolled-back template refers to, or the user's certificate.
+/// refused an object, the user's certificate, or objects named by a pod template that failed and was rolled
+/// back.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 /// The requeue interval of a settled cluster, to renew certificates and catch changes that watches missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
@@ -91,7 +92,8 @@ fn schedule_next(results: &StatusInputs<'_>, applied: ApplyOutcome) -> Result<Ac
     Ok(Action::requeue(until_update.map_or(pause, |until| until.min(pause))))
 }
 
-/// The controller's entry point. Waits for a free slot, reads the cluster again and applies the timeout.
+/// The controller's entry point. Waits for one of the `reconcile_slots`, reads the cluster again, and
+/// reconciles it within `RECONCILE_TIMEOUT`.
 pub async fn reconcile(
     object: Arc<DeserializeGuard<PostgresCluster>>,
     context: Arc<ReconcileContext>,

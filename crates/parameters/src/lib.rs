@@ -3,7 +3,8 @@
 //!
 //! The operator owns the parameters on which durability, elections, access and log parsing rely
 //! (`docs/protocol.md` §2 "Settings"). The admission rules and the agent share these tables, so that they
-//! accept the same input. Neither may depend on the other, so this is a separate crate without dependencies.
+//! accept the same input. Neither of these two may depend on the other, so this is a separate crate without
+//! dependencies.
 
 pub mod hba;
 

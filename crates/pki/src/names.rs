@@ -21,7 +21,7 @@ pub fn add_domain(names: &mut Vec<String>, domain: &str) {
     names.extend(missing);
 }
 
-/// The names of a peer certificate: the pods under the headless Service.
+/// The names of the certificate that members present to each other: the pods under the headless Service.
 pub fn peer_names(cluster: &str, namespace: &str) -> Vec<String> {
     all_forms(&format!("*.{cluster}-pods"), namespace).into()
 }

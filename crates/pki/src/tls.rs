@@ -1,7 +1,8 @@
-//! rustls configurations that trust only the bundle of one cluster.
+//! rustls configurations that trust only the certificate authorities of one cluster (its [`Bundle`]).
 //!
-//! On the peer channel, both ends need a certificate with [`PEER_USAGE`]. PostgreSQL's server certificate and
-//! the client certificates of roles come from the same authority, but are refused there.
+//! On the peer channel, over which agents talk to each other, both ends need a certificate with the extended
+//! key usage [`PEER_USAGE`]. PostgreSQL's server certificate and the client certificates of roles come from
+//! the same authority, but are refused there.
 
 use crate::{bundle::Bundle, leaf::PEER_USAGE};
 use rustls::{

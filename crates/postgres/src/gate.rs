@@ -128,8 +128,9 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
   FROM pg_stat_get_activity(NULL) WHERE state IS DISTINCT FROM 'starting'";
 
 /// Terminates all client sessions after the reload. A backend uses the `pg_hba.conf` that was in effect when
-/// it was forked, so only processes in the first listing can still authenticate with the old file. Later
-/// processes are ignored, because the new file rejects their clients, and new ones may keep arriving.
+/// it was forked, so only the processes that exist when this function begins can still authenticate with the
+/// old file. Later processes are ignored, because the new file rejects their clients, and new ones may keep
+/// arriving.
 ///
 /// A process counts as authenticating if it has a socket and PostgreSQL does not list it as logged in. An
 /// unlisted process without a socket is a background worker without a database. Process titles are not used,

@@ -35,7 +35,8 @@ impl ProcessWork {
 
     /// The work of the startup process and the checkpointer, or of the postmaster if neither exists yet.
     ///
-    /// Clients are left out, because they may compute forever, and each rejected connection is a new process.
+    /// Client backends are left out, because they may compute forever, and each rejected connection is a new
+    /// process.
     pub fn of_server(postmaster: i32) -> Option<Self> {
         let children = procfs::children(postmaster, "").ok()?;
         let workers: Vec<i32> =

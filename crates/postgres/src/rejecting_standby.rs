@@ -2,8 +2,8 @@
 //!
 //! If a standby restarts while a transaction with more than 64 subtransactions is open, it accepts no
 //! connections until that transaction ends, perhaps for hours (P29). So the end of its WAL is read from its
-//! files, and it is promoted with a signal. A directory that has never been consistent reports no end of WAL
-//! (I2). Tested by `tests/servers/rejecting_standby.rs`.
+//! files, and it is promoted with a signal. No end of WAL is reported for a clone that has not recovered to a
+//! consistent state yet (I2). Tested by `tests/servers/rejecting_standby.rs`.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
-    // Recovery begins at `redo` and has already reached the minimum recovery end. Both are record boundaries.
+    // Search from the later of two known record boundaries: `redo`, where recovery begins, and the minimum
+    // recovery end, which replay has reached before.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
     end_after(reader, from, timeout).await.map(Some)

@@ -1,9 +1,9 @@
 //! The agent's own SQL sessions over the Unix socket.
 //!
 //! The agent logs in as the superuser by peer authentication. `search_path` contains only the catalog, so
-//! that users' objects cannot shadow it. Every statement has a timeout on the client and on the server.
-//! `synchronous_commit` is `local`, because the agent's writes must not wait for standbys. Statements stay
-//! out of the log and of `pg_stat_statements`, since some contain password verifiers. Tested by
+//! that users' objects cannot shadow built-in ones. Every statement has a timeout on the client and on the
+//! server. `synchronous_commit` is `local`, because the agent's writes must not wait for standbys. Statements
+//! stay out of the log and of `pg_stat_statements`, since some contain password verifiers. Tested by
 //! `tests/servers/lifecycle.rs` and `tests/servers/session.rs`.
 
 use std::collections::HashMap;
@@ -282,8 +282,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // The driver task closes the connection once the client is dropped. It would first wait for
-        // outstanding answers, perhaps forever, so abort it after a second.
+        // The task `driver` runs the connection and closes it once `client` is dropped. It would first wait
+        // for outstanding answers, perhaps forever, so abort it after a second.
         let driver = self.driver.abort_handle();
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if !self.driver.is_finished() => {

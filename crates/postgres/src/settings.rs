@@ -78,7 +78,7 @@ pub struct ServerSettings {
 
 impl ServerSettings {
     /// Writes the files that have changed. True if there were any. Call this before every reload. Also call
-    /// it before every start, because a rewind or a clone may have copied the upstream's files.
+    /// it before every start, because a rewind or a clone may have copied another member's files.
     pub async fn write(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;

@@ -47,8 +47,8 @@ pub async fn prepare_primary_start(layout: &Layout) -> Result<(), DurableError> 
     durable::run_file_work_in_order(&path.clone(), move || {
         durable::remove(&path)?;
         durable::remove(&path.with_file_name("recovery.signal"))?;
-        // Crash recovery may have to replay `CREATE TABLESPACE`. New tablespaces are refused again once the
-        // server runs.
+        // Crash recovery may have to replay `CREATE TABLESPACE`. That needs a writable `pg_tblspc`, which is
+        // made read-only again once the server runs.
         tablespaces::allow_below(&data)
     })
     .await
@@ -64,8 +64,8 @@ SELECT pg_wal_replay_resume()
 /// Makes a running standby stream from `settings.protocol.upstream`.
 ///
 /// Also resumes replay, because an interrupted seal may have left it paused. The seal's last pause request
-/// may take effect late, so this resumes twice. If PostgreSQL paused replay because parameters are too low
-/// (P19), resuming shuts the server down, and its next start uses higher values.
+/// may take effect late, so replay is resumed twice. If PostgreSQL paused replay because parameters are too
+/// low (P19), resuming shuts the server down, and its next start uses higher values.
 pub async fn follow_upstream(
     layout: &Layout,
     session: &Session,

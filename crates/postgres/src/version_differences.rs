@@ -14,7 +14,7 @@
 
 use crate::binaries::Major;
 
-/// Whether `allow_alter_system` exists, which keeps users from changing the rendered file by SQL (P15).
+/// Whether `allow_alter_system` exists, which keeps users from overriding the agent's settings by SQL (P15).
 pub fn alter_system_can_be_refused(major: Major) -> bool {
     major >= Major(17)
 }

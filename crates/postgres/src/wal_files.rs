@@ -1,7 +1,6 @@
 //! Finds the oldest WAL position that a server can still stream.
 //!
-//! A member that needs older WAL is cloned again, so the result must never be too high: that would cause a
-//! needless clone.
+//! A member that needs older WAL is cloned again, so a result that is too high would cause a needless clone.
 
 use std::collections::BTreeSet;
 

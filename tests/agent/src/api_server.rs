@@ -262,7 +262,8 @@ fn name_of(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Names the object and the record's changed fields. The crash tests identify a write by this text.
+/// Names the object and, for the Lease, the fields of the record that changed. The crash tests identify a
+/// write by this text.
 fn describe_update(stored: &Value, new: &Value) -> String {
     let record = |of: &Value| -> Value {
         let text = of["metadata"]["annotations"][kubernetes::record::RECORD_ANNOTATION].as_str();

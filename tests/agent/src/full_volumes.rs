@@ -33,7 +33,7 @@ const WIDE: &CStr = c"size=1g";
 /// Writes 230 MB.
 const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
                     INSERT INTO public.much SELECT repeat('x', 1000) FROM generate_series(1, 200000)";
-/// The loopback networks of the two clusters.
+/// Each of the two scenarios runs its cluster in its own loopback network, `127.1.<number>.0/24`.
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -2,7 +2,8 @@
 //! appear in no other file of a member.
 //!
 //! Fails if PostgreSQL misses a changed Secret, if a missing key removes the active lines or keeps a new
-//! member from following, if a member reconfigures endlessly, or if a password is on the data volume.
+//! member from becoming a standby, if a member reconfigures endlessly, or if a password is on the data
+//! volume.
 
 use std::time::Duration;
 

@@ -3,8 +3,9 @@
 //! Each cluster has two members on loopback addresses, with real supervisors, agents and PostgreSQL, and an
 //! [`api_server`]. Each cluster runs every scenario once. The first cluster is the reference: no agent is
 //! killed, and it shows which steps a scenario has and in which state it ends. In the other clusters, the
-//! agent is killed after one step of each scenario, and its supervisor restarts it. They must end in the same
-//! state, including the files, and must hold every acknowledged row exactly once.
+//! agent is killed after one step of each scenario, and its supervisor restarts it. These clusters must end
+//! in the same state as the reference, including the files, and must hold every acknowledged row exactly
+//! once.
 
 #![allow(
     clippy::unwrap_used,

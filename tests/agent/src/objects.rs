@@ -26,8 +26,9 @@ pub const READ_SLICE: &str = "pg-pgread-ipv4";
 /// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The default detection time, and the timeout of other waits. It is long, so that a busy machine causes no
-/// failover when an agent restarts slowly or a primary hears no peer for a while.
+/// The timeout of the tests' waits, and the default time for which a primary may be silent before an election
+/// starts. It is long, so that a busy machine causes no failover when an agent restarts slowly or a primary
+/// hears no peer for a while.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a new cluster's settings, certificates, passwords, pods, empty EndpointSlices and record.
@@ -107,7 +108,7 @@ pub fn put_app_secret(api: &FakeApiServer, password: &str) {
     put_secret(api, &names::app_secret(CLUSTER), &app);
 }
 
-/// Writes the Secret with the roles and databases that resources ask for.
+/// Writes the Secret with the roles and databases that custom resources declare.
 pub fn put_databases_secret(api: &FakeApiServer, wanted: &str) {
     put_secret(api, &names::databases_secret(CLUSTER), &[(names::DATABASES_KEY, wanted)]);
 }

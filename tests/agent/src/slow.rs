@@ -13,7 +13,7 @@ use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::suite;
 use crate::test_cluster::{TestCluster, has_roles};
 
-/// The loopback network of this cluster.
+/// Selects the range of loopback addresses that this cluster uses.
 const NETWORK: u8 = 250;
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -94,7 +94,8 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // After a restart, the standby accepts connections only once its replay reaches the pages it has flushed.
+    // After a restart, the standby accepts connections only once it has replayed the WAL of all pages that it
+    // had flushed. So write many pages after much WAL.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);

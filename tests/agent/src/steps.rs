@@ -43,7 +43,8 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// If set, the agent is first killed at the first step that matches, and the scenario begins after that.
+    /// If set, the agent is killed one extra time, at the first step whose name matches. The scenario begins
+    /// only after that kill.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
     /// The member's count in `starts` at the time when its agent was killed.

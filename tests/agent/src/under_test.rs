@@ -48,7 +48,8 @@ pub fn main() -> ExitCode {
 const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
 /// Messages with which a program begins a new phase. These are steps, unlike its progress reports.
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
-/// The prefixes of the names of read-only statements. Every other statement counts as a step.
+/// The agent reports each SQL statement with a short description. These prefixes mark the read-only ones.
+/// Every other statement counts as a step.
 const READ_ONLY_STATEMENTS: [&str; 9] =
     ["ask whether ", "count ", "find ", "list ", "look ", "name the probe", "observe ", "read ", "it is "];
 

@@ -1,5 +1,5 @@
-//! The results file, with one JSON line per repetition. Each line is flushed at once, so that an interrupted
-//! series can be resumed.
+//! A benchmark's results file, with one JSON line per repetition. Each line is flushed at once, so that an
+//! interrupted series can be resumed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};

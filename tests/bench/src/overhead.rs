@@ -78,7 +78,7 @@ pub(crate) struct Arguments {
     table: bool,
 }
 
-/// Measures, then prints the table of all results in the file. The file is passed as standard input.
+/// Measures, then prints a table of everything in the results file, which is passed as standard input.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let mut lines = ResultsFile::from_stdin()?;
     if !arguments.table {

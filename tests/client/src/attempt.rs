@@ -1,4 +1,5 @@
-//! The content of a log: the writer's identity, and each attempt with its times and its outcome.
+//! The content of the log that each writer of the test client keeps: the writer's identity, and each attempt
+//! with its times and its outcome.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,9 +1,10 @@
 //! The two clocks that timestamp every line of a log.
 //!
 //! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the
-//! wall clock cannot create or hide a gap. `wall` reads the wall clock directly. An [`Anchor`] records the
-//! wall and monotonic clocks at the start of a process. It aligns the logs of processes on one machine
-//! exactly (unless the machine was rebooted), even if the wall clock was stepped between their starts.
+//! wall clock cannot create or hide a pause between two logged writes. `wall` reads the wall clock directly.
+//! An [`Anchor`] records the wall and monotonic clocks at the start of a process. It aligns the logs of
+//! processes on one machine exactly (unless the machine was rebooted), even if the wall clock was stepped
+//! between their starts.
 
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
 //! Polls one member, and logs whether its port accepts connections, which role it reports, and its timeline.
 //!
 //! Each poll has a timeout, and each member has its own observer, so a hanging member does not delay the
-//! polls of other members. Polls share one session. A failed poll drops it, because the session may be stuck
+//! polls of other members. Polls share one session. A failed poll drops the session, because it may be stuck
 //! while the server is healthy.
 
 pub(crate) mod observation;
@@ -20,7 +20,8 @@ use crate::outcome::Failure;
 use crate::session::{ClientSession, Connector};
 use observation::{MemberSample, Observations, ObservedRole, PortState, SampleRun};
 
-/// On a standby, returns the later timeline of the last restart point and the minimum recovery point.
+/// Returns the server's address, port, recovery state and timeline. A standby's timeline is that of its last
+/// restart point or of its minimum recovery point, whichever is higher.
 const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), recovery, \
      CASE WHEN recovery THEN (SELECT greatest(c.timeline_id, r.min_recovery_end_timeline) \
        FROM pg_catalog.pg_control_checkpoint() AS c, pg_catalog.pg_control_recovery() AS r) \

@@ -1,5 +1,6 @@
-//! Tests the client on real servers, which each test starts. The check must find nothing after a clean run,
-//! and must find every kind of damage.
+//! Tests the client on real servers, which each test starts. The client logs its writes, and its `check`
+//! command compares the logs with the database. The check must find nothing after a clean run, and must find
+//! every kind of damage.
 //!
 //! Uses the servers that `MATRIARCH_POSTGRES` names, or else the newest installed version. Without a server,
 //! the tests pass without checking anything.

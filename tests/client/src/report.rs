@@ -1,4 +1,5 @@
-//! The report on all logs: per log, per kind of connection and per member, as JSON and as text.
+//! The test client's report, as JSON and as text. Each writer, reader and observer of the client keeps a log.
+//! The report sums up these logs per log, per kind of connection and per member.
 //!
 //! A report is clean if no guarantee is violated. Anything that could not be checked is listed separately.
 
@@ -41,7 +42,8 @@ pub(crate) struct CheckReport {
     /// One entry per log, including those of readers.
     pub(crate) writers: Vec<Judgement>,
     /// The longest time that any writer went without an acknowledgment, by kind of writer. The key is the
-    /// connection mode (`kept`), preceded by the workload unless that is single rows (`transfers kept`).
+    /// workload and the connection mode, such as `transfers kept`. For the workload of single rows it is only
+    /// the mode, such as `kept`.
     pub(crate) longest_gaps: BTreeMap<String, Gap>,
     /// The writers' failures by SQLSTATE. The key `-` counts failures without one.
     pub(crate) sqlstates: BTreeMap<String, u64>,

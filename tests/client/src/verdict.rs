@@ -1,4 +1,4 @@
-//! Compares the contents of the database with what the logs require.
+//! Compares the contents of the database with the test client's logs of attempted writes.
 //!
 //! An acknowledged write must exist exactly once, a refused one must be absent, and an unknown one may be
 //! present or absent. A row without a logged attempt is a phantom (S2). Each check is a pure function, with a
@@ -38,7 +38,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown_present: u64,
     /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that are stored ahead of an append that was acknowledged before they began.
+    /// Appends that come earlier in their list than an append that was acknowledged before they began.
     pub(crate) reordered: u64,
     /// Appends whose position differs from the acknowledged one.
     pub(crate) moved: u64,

@@ -1,5 +1,5 @@
-//! Runs a plan on the model and on real servers, compares them after each operation, and shrinks a plan that
-//! shows a difference.
+//! Runs a plan (a random sequence of operations) on the simulator's model of PostgreSQL and on real servers,
+//! and compares them after each operation. Shrinks a plan that shows a difference.
 //!
 //! The model and the servers agree as soon as one observation shows no difference. A difference that remains
 //! until the timeout is a failure.

@@ -1,4 +1,4 @@
-//! Observes the real servers, and describes their state in the terms of the model.
+//! Observes real PostgreSQL servers, so that their state can be compared with the simulator's model of them.
 //!
 //! A value that cannot be read now is `None`, which never matches the model.
 
@@ -107,8 +107,8 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
-                // Skip the empty timelines that a promotion jumped over by means of extra history files.
-                // Whether the startup process saw those files depends on timing.
+                // Extra history files make a promotion jump over timelines. Skip these empty timelines,
+                // because it depends on timing whether the history lists them.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }

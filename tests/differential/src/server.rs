@@ -1,4 +1,4 @@
-//! Runs one real server.
+//! Runs one real PostgreSQL server, for the test that compares it with the simulator's model.
 //!
 //! The settings are simple and fixed, because the test is about PostgreSQL and not about the agent's
 //! configuration. No process may survive the test.
@@ -181,7 +181,7 @@ impl RealServer {
         Ok(pid)
     }
 
-    /// The end of a detached standby's WAL, measured as an agent does.
+    /// The end of the WAL of a standby that no longer streams, measured as an agent does.
     pub(crate) async fn end_of_log(&self) -> Result<Position> {
         let session = Session::open(&self.layout, STEP_TIMEOUT).await.context("opening a session")?;
         let segment = SegmentSize::new(1 << 20).context("a segment size")?;

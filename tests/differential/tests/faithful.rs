@@ -1,4 +1,5 @@
-//! Runs fixed and random sequences of operations on the model and on real servers of each major version.
+//! Runs fixed and random sequences of operations on the simulator's model of PostgreSQL and on real servers
+//! of each major version, and compares the results.
 //!
 //! `cargo xtask test postgres` provides the servers. Without servers, the test reports that it was skipped.
 
@@ -33,7 +34,7 @@ struct Arguments {
     /// How many sequences run concurrently.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// Instead, check that a directed sequence finds each deliberate error in the model.
+    /// Instead, put deliberate errors into the model, and check that a fixed sequence finds each.
     #[arg(long)]
     misreadings: bool,
     /// Show a difference as it was found, without shrinking the sequence.

@@ -15,12 +15,13 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Timeout from applying a manifest until the cluster is whole. Only a cluster that hangs takes this long.
+/// Timeout from applying a manifest until the cluster is whole: all members are ready and replicating, and
+/// there is an agreed primary. Only a cluster that hangs takes this long.
 pub(crate) const FORM_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout from the end of a fault until the cluster is whole.
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A wait or a write gap longer than this is a hang, not a slow machine.
+/// A wait, or a pause in a client's writes, that is longer than this means a hang, not a slow machine.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(60);
 
 const MANAGER: &str = "matriarch-e2e";
@@ -122,8 +123,8 @@ impl Cluster {
         Box::pin(ClusterSnapshot::read(world, &self.namespace, &self.name)).await
     }
 
-    /// Waits until the cluster is whole: all members are ready and replicating, and record, label, `pgwrite`
-    /// and status name the same primary.
+    /// Waits until the cluster is whole: all members are ready and replicating, and the record, the label
+    /// `role`, the Service `pgwrite` and the status name the same primary.
     pub(crate) async fn wait_until_whole(
         &self,
         world: &E2eWorld,

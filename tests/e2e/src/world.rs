@@ -229,7 +229,8 @@ impl E2eWorld {
         }
         let namespace = self.namespace("shared").await?;
         let cluster = Rc::new(Cluster::minimal(self, &namespace, &json!({})).await?);
-        // Store the cluster before it is whole, so that the runner can remove it if the scenario fails.
+        // Store the cluster before its members are ready, so that the runner can remove it if the scenario
+        // fails.
         *self.shared.borrow_mut() = Some(cluster.clone());
         Ok(cluster)
     }

@@ -1,5 +1,5 @@
-//! Computes the actions that a member may take in a state. Results are cached: `decide` is a pure function,
-//! and most states differ only in facts that the member does not know.
+//! Computes the actions that a member may take in a state. Results are cached: `ha::decide` is a pure
+//! function, and most states differ only in facts that the member does not know.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};

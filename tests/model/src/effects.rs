@@ -148,7 +148,7 @@ impl ModelState {
         self.become_primary(who, names);
     }
 
-    /// Makes the server a primary with a closed gate. Its first WAL record must have been written.
+    /// Makes the server a primary with a closed gate. The caller must have written its first WAL record.
     fn become_primary(&mut self, who: MemberIndex, names: Quorum) {
         let member = self.members.of_mut(who);
         let first = member.log.end();

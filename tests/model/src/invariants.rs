@@ -146,7 +146,8 @@ impl ModelState {
         Some(stream.replied)
     }
 
-    /// Checks that enough standbys have flushed the commit, and that `names` is a recorded electorate (I1).
+    /// Checks that enough standbys have flushed the commit, and that `names`, the primary's
+    /// `synchronous_standby_names`, is a recorded electorate (I1).
     fn check_acknowledgment(&mut self, who: MemberIndex, end: u8, names: Quorum) {
         let member = self.members.of(who);
         let flushed = self.holders(&member.log.prefix(end));

@@ -2,11 +2,12 @@
 //!
 //! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
 //! rebuild it, a few decisions are run at earlier times and their actions are ignored, which leaves old
-//! observations in the memory. The real decision follows an hour later, when every timeout has expired.
+//! observations in the memory. The real decision follows an hour later in model time, when every timeout has
+//! expired.
 //!
-//! Some parts of the memory cannot be rebuilt this way, so the state holds them: the proof of a won election,
-//! seal reports that peers may remember, whether the log has diverged, and the log position at which
-//! `synchronous_standby_names` took effect.
+//! Some parts of the memory cannot be rebuilt this way, so the state holds them: the fence token of a won
+//! election, seal reports (a seal with the end of the log) that peers may remember, whether the log has
+//! diverged, and the log position at which `synchronous_standby_names` took effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

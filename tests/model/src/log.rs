@@ -13,7 +13,7 @@ pub const CAPACITY: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ModelWalRecord {
-    /// Unique among all members. Renumbered when a state is brought into its canonical form.
+    /// Unique among all members. The search renumbers the ids, so that equivalent states compare equal.
     pub id: u8,
     pub timeline: u8,
 }

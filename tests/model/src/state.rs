@@ -30,7 +30,8 @@ pub struct ModelPrimary {
     pub names: Quorum,
     /// A new `synchronous_standby_names` that only some processes may be using so far (P13).
     pub next: Option<Quorum>,
-    /// The end of the log when `names` took effect. The agent reads no lower position afterward.
+    /// The end of the log when `names` took effect. Any WAL position that the agent reads from this server
+    /// afterward is at least this.
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
@@ -88,7 +89,8 @@ pub struct Token {
     pub timeline: u8,
 }
 
-/// One member with its volume, PostgreSQL server and agent. Records are indexes into `ModelState::records`.
+/// One member with its volume, PostgreSQL server and agent. A field that refers to a version of the record
+/// holds an index into `ModelState::records`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ModelMember {
     /// Counts the starts of the pod, and so identifies the member's current *life*.
@@ -195,7 +197,7 @@ impl Violation {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ModelState {
-    /// Members beyond the bound's number keep their default value.
+    /// If [`Bound`] asks for fewer members than fit here, the unused entries keep their default value.
     pub members: PerMember<ModelMember>,
     /// The versions of the record that are still referenced, oldest first. The last one is the current one.
     pub records: Vec<Arc<ModelRecord>>,

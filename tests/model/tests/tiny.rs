@@ -1,4 +1,6 @@
-//! Searches that are fast even in a debug build: the smallest bound, and mutations that are found quickly.
+//! Runs those searches of the model checker that are fast even in a debug build. A *bound* limits a search's
+//! members, epochs and faults. A *mutation* switches a protocol rule off, so the search must find a
+//! violation.
 
 use model::{Bound, ModelMutation, check};
 

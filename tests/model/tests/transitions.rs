@@ -1,7 +1,7 @@
 //! Checks that the diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
 //!
-//! The test collects transitions from the model checker within a small bound, and from some seeds of the
-//! simulator, which has more members, epochs and faults. Together they must match the diagram.
+//! The test collects transitions from the model checker, on a small cluster with few faults, and from some
+//! seeds of the simulator, which has more members, epochs and faults. Together they must match the diagram.
 
 use std::collections::{BTreeMap, BTreeSet};
 

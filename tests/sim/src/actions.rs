@@ -156,7 +156,7 @@ impl World {
             }
         }
         let sets_names = action.kind() == ServerActionKind::SetNames;
-        // On a slow disk, setting the names takes seconds.
+        // On a slow disk, setting `synchronous_standby_names` takes seconds.
         let slow_disk = sets_names && self.slow_names.remove(&m);
         let stalls = slow_disk || (sets_names && !self.calm && self.dice.permille(80));
         let delay = if stalls { slow } else { quick };
@@ -218,8 +218,8 @@ impl World {
         }
     }
 
-    /// The second step of a promotion, after the history files and the names are written: closes the gate and
-    /// tells PostgreSQL to promote.
+    /// The second step of a promotion, after the history files and `synchronous_standby_names` are written:
+    /// closes the gate and tells PostgreSQL to promote.
     pub(crate) fn tell_postgres_to_promote(&mut self, m: usize, life: u64, timeline: u32, names: Names) {
         let close = self.world_rules.close_gate;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -238,7 +238,8 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Whether this copy must be kept during a new clone, because it is intact and an electorate names it.
+    /// Whether the member must keep its old data while it clones again, because the data is intact and an
+    /// electorate names the member.
     fn stays_until_replaced(&self, m: usize) -> bool {
         let Some(member) = self.members.get(m) else { return false };
         let whole =

@@ -1,5 +1,5 @@
-//! Models the agent's driver around `decide`: it builds the view, begins the actions, and exchanges
-//! announcements with its peers.
+//! Models the agent's driver: it builds the `View` that is the input of `ha::decide`, begins the actions that
+//! were decided, and exchanges announcements with its peers.
 
 mod api_requests;
 
@@ -33,7 +33,8 @@ impl World {
             return;
         }
         running.beat = now;
-        // In half of the cases, the previous agent died before it gave its lease time to the supervisor.
+        // The supervisor keeps the start time of the leader's lease for the next agent. In half of the cases,
+        // the previous agent died before it reported that time.
         let lease_from = running.lease_from.filter(|_| !Dice::new(self.seed ^ life).permille(500));
         // A running PostgreSQL may answer the new agent before or after the API server does.
         let runs = !matches!(running.state, PostgresState::Down);
@@ -165,7 +166,8 @@ impl World {
             PostgresState::Standby(standby) => Postgres::Standby(Standby {
                 timeline: data.wal.timeline(),
                 upstream: standby.upstream.clone(),
-                // With `seal_stops_stream` off, the agent overlooks a lingering walreceiver.
+                // If a test switches the rule `seal_stops_stream` off, the agent overlooks a walreceiver that
+                // still runs after its upstream was removed.
                 streaming: standby.conn.is_some()
                     && (standby.upstream.is_some() || self.world_rules.seal_stops_stream),
                 received: standby.received.map(lsn),

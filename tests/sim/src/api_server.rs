@@ -1,4 +1,5 @@
-//! The state of the simulated API server (the record, the write route and pod labels) and its messages.
+//! The state of the simulated API server and its messages. It stores the record, the pod labels, and the
+//! *write route*: the EndpointSlice that sends clients to the primary.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +69,7 @@ pub enum Hidden {
 pub struct ApiServer {
     /// Set while the record is deleted or edited. `record` keeps the old content for a human to restore.
     pub hidden: Option<Hidden>,
-    /// The version of the empty Lease that replaces a deleted record until the record is restored.
+    /// The version of the empty Lease that the operator creates while it rebuilds a deleted record.
     pub place: Option<u64>,
     /// The newest record, while a restored older one has replaced it.
     pub newest: Option<Record>,
@@ -85,7 +86,7 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// Maps the version that a restore created to the version of the backup, which clients see instead.
+    /// A restore raises `version`, but clients see the backup's old version. Maps the former to the latter.
     pub restored: BTreeMap<u64, u64>,
     /// When the last backup was restored.
     pub restored_at: u64,

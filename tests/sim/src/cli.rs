@@ -1,5 +1,8 @@
-//! The command line of `matriarch-sim`: runs seeds, replays or shrinks one, switches rules off one at a time,
-//! or replays an agent's decision log.
+//! The command line of `matriarch-sim`: runs the simulator of the protocol, or replays an agent's decision
+//! log.
+//!
+//! A *seed* determines one simulated run with random faults. A *mutation* switches one rule of the protocol
+//! off, to show that the simulator detects the damage.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,10 +41,10 @@ struct Arguments {
     /// Switch off each rule in turn, or only those of --mutation, and report which invariant fails.
     #[arg(long)]
     mutations: bool,
-    /// With --mutations: print the table as Markdown.
+    /// With --mutations: print the results as a Markdown table.
     #[arg(long)]
     markdown: bool,
-    /// With --mutations: write the table into the document.
+    /// With --mutations: write the table of results into --document.
     #[arg(long)]
     write: bool,
     /// With --mutations: fail if the table in the document is out of date.
@@ -120,7 +123,8 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
             let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
-        // The loop runs backwards, so the focus of the first mutation on the command line wins.
+        // The loop runs backwards, so the first mutation on the command line decides which faults are
+        // injected more often.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
         mutation.switch_off(&mut rules, &mut world_rules);

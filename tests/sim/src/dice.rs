@@ -1,4 +1,4 @@
-//! The only source of randomness in a world, and its unit of time.
+//! The simulator's only source of randomness, and its units of time.
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;

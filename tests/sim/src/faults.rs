@@ -344,7 +344,7 @@ impl World {
         }
     }
 
-    /// Whether the cluster can lose this member's copy.
+    /// Whether the cluster survives the loss of this member's data.
     fn can_spare(&self, m: usize) -> bool {
         let record = &self.api.record;
         let Some(newest) = record.current_electorate() else { return false };

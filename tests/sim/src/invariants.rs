@@ -50,7 +50,7 @@ pub struct Oracle {
     timelines: BTreeMap<u32, MemberId>,
     followed: BTreeMap<(Incarnation, Epoch), (Incarnation, Boot)>,
     published: Epoch,
-    /// The epoch that each boot last won.
+    /// The epoch that each life last won.
     led: BTreeMap<Boot, Epoch>,
     /// Forced promotions that humans asked for and that have not happened yet.
     asked: BTreeSet<(MemberName, Epoch)>,
@@ -58,7 +58,7 @@ pub struct Oracle {
     forced: Option<Epoch>,
     /// The number of forced promotions.
     pub forced_terms: u64,
-    /// When each epoch began, and whether it was committed.
+    /// When each epoch began, and whether it was committed (its record got a `fence_xid`).
     terms: BTreeMap<Epoch, (u64, bool)>,
     /// The number of WAL records that clients relied on and that forced promotions lost.
     pub given_up: u64,
@@ -69,7 +69,7 @@ pub struct Oracle {
     pub(crate) planned_at: Option<u64>,
     /// The volume that each incarnation was first seen on.
     volumes: BTreeMap<Incarnation, u64>,
-    /// When each running primary could last be confirmed.
+    /// When the API server or peers could last have confirmed to each running primary that it still leads.
     confirmed: BTreeMap<usize, authority::Confirmed>,
     /// The first WAL record that each life wrote after it last left recovery.
     first_records: BTreeMap<Boot, u64>,
@@ -114,7 +114,8 @@ impl World {
         }
     }
 
-    /// Checks that two unfrozen primaries never both have open gates for longer than `fence` plus 2 s (I15).
+    /// Checks that two unfrozen primaries never both have open gates for longer than `settings.fence` plus
+    /// 2 s (I15).
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -216,7 +217,7 @@ impl World {
         }
     }
 
-    /// Judges an acknowledged commit (I1, S1, S3).
+    /// Checks an acknowledged commit (I1, S1, S3).
     pub fn judge_acknowledged(&mut self, m: usize, at: usize, names: &Names) {
         let gap = self.now.saturating_sub(self.oracle.acknowledged_at);
         if gap > SECOND {
@@ -280,8 +281,8 @@ impl World {
         }
     }
 
-    /// Judges the opening of a gate: from now on clients can read the log up to this start's first record
-    /// (P6, I13, S8).
+    /// Checks the opening of a gate. From now on, clients can read the log up to the first WAL record that
+    /// the server wrote after it became a primary (P6, I13, S8).
     pub fn judge_opened(&mut self, m: usize) {
         let Some(first) = self.members.get(m).and_then(|member| Some(member.primary()?.first)) else {
             return;
@@ -312,7 +313,7 @@ impl World {
         }
     }
 
-    /// Judges a read from this primary (S8).
+    /// Checks a read from this primary (S8).
     pub fn judge_read(&mut self, m: usize, visible: usize) {
         if self.settings.mode == DurabilityMode::Async || visible == 0 || self.is_forced_out(m) {
             return;
@@ -332,7 +333,8 @@ impl World {
         }
     }
 
-    /// Remembers the first WAL record of a life that has left recovery, and checks its names.
+    /// Remembers the first WAL record of a life that has left recovery, and checks its
+    /// `synchronous_standby_names`.
     pub(crate) fn judge_started(&mut self, m: usize, record: u64, names: &Names) {
         if let Some(pod) = self.members.get(m).and_then(|member| member.pod.as_ref()) {
             self.oracle.first_records.insert(pod.boot, record);
@@ -351,7 +353,8 @@ impl World {
         }
     }
 
-    /// Checks that the write route never goes back to an older epoch (S5).
+    /// Checks that the write route (the endpoint of the write Service) never goes back to an older epoch
+    /// (S5).
     pub fn judge_published(&mut self, epoch: Epoch) {
         if epoch < self.oracle.published {
             self.report_violation(format!("S5: the write route went back to epoch {epoch}"));
@@ -377,8 +380,9 @@ impl World {
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // If the leader's zombie has ended, the data that only the zombie held is already lost. This wipe is
-        // not the cause, and a human must handle the loss (§2).
+        // The recorded leader may be a zombie, an old server that ran on beside its member's new life. If it
+        // has ended, the data that only it held is already lost. This wipe is not the cause, and a human must
+        // handle the loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -420,7 +424,8 @@ impl World {
         self.oracle.put_back = true;
     }
 
-    /// Checks that a swap that a member learns it has won is not newer than the restored record (S4).
+    /// Called when a member learns that its swap succeeded. If a deleted record was restored, checks that the
+    /// current record is not older than the one that the swap wrote (S4).
     pub(crate) fn judge_heard(&mut self, m: usize, swap: &Swap) {
         if self.oracle.put_back && self.api.hidden.is_none() && self.newest().is_older_than(&swap.record) {
             self.report_violation(format!(
@@ -495,9 +500,9 @@ impl World {
         }
     }
 
-    /// The member that holds the data of this record's leader; usually the sender `m`. But the volume may
-    /// have moved to another member before the request arrives, or the sender may run on as a zombie with
-    /// newer data.
+    /// The member that holds the data of this record's leader; usually `m`, which sent the swap. But the
+    /// volume may have moved to another member before the request arrives, or the sender may run on as a
+    /// zombie with newer data.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;

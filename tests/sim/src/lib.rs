@@ -4,7 +4,7 @@
 //! A *world* is one simulated cluster. All of its randomness derives from one seed, so a failing seed replays
 //! exactly. The model is never kinder than reality: clients write to *any* primary whose gate is open,
 //! responses get lost after their request took effect, and frozen processes resume where they stopped.
-//! `matriarch-sim --mutations` shows that the simulator finds bugs.
+//! `matriarch-sim --mutations` breaks the protocol on purpose, to show that the simulator finds the bugs.
 //!
 //! In all modules, `m` is an index into `World::members`, and times are in nanoseconds. "The names" are
 //! `synchronous_standby_names`.

@@ -2,13 +2,15 @@
 //!
 //! An operator process that finds the record missing first creates an empty Lease, which members do not
 //! accept as a record. It then asks every member that has a volume, evaluates the answers after a second, and
-//! replaces the empty Lease unless too much time has passed. Questions and answers can be delayed or lost,
-//! and a member answers from its last decision. The final request may arrive late, twice, or after the record
-//! was deleted again. In the last case the Lease is a different object, so the request fails.
+//! writes the restored record into the empty Lease unless too much time has passed. Questions and answers can
+//! be delayed or lost, and a member answers with what it knew when its agent last made a decision. The write
+//! may arrive late, twice, or after the record was deleted again. In the last case the Lease is a different
+//! object, so the write fails.
 //!
 //! A restored record must never be older than one that a member uses. `invariants.rs` checks that at the
-//! restore, and when a winner learns late of its win. See also the mutations `rebuild-…` and
-//! `scenarios/record-rebuilt.txt`.
+//! restore, and when a member learns late that it has won an election. See also
+//! `scenarios/record-rebuilt.txt`, and the entries `rebuild-…` in `mutation.rs`, each of which switches off
+//! one safeguard of the restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +50,7 @@ pub enum Rebuild {
     Reserve,
 }
 
-/// An attempt of one process to restore the record, with the answers so far.
+/// An attempt of one operator process (`copy`) to restore the record, with the answers so far.
 #[derive(Debug)]
 pub(crate) struct RebuildAttempt {
     copy: u64,
@@ -146,7 +148,8 @@ impl World {
         if !self.world_rules.rebuild_with_all {
             assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
-        // The simulator has no former members, so members that are not electable take that role.
+        // `rebuilt` distinguishes current from former members. The simulator has no former members, so those
+        // that are not electable stand in for them.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
@@ -157,7 +160,8 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // After the last fault, a late answer must not overwrite a reason that needs a human.
+                // After the last fault, keep a known reason that needs a human. Do not replace it with
+                // `Silent` just because an answer came too late.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
@@ -240,7 +244,8 @@ impl World {
     }
 }
 
-/// For mutation tests: assumes that silent members, and those with another volume, know nothing newer.
+/// Deliberately unsafe, for the mutation `rebuild-without-all`: assumes that members know no newer record if
+/// they did not answer, or if their volume is not the one that the record names.
 fn assume_silent_members_know_nothing(
     asked: &mut BTreeSet<MemberName>,
     answers: &mut BTreeMap<MemberName, Kept>,

@@ -1,6 +1,6 @@
 //! Builds the table of mutations. A mutation switches off one rule of the protocol, to show that it is needed.
 //!
-//! Each rule has one of three purposes:
+//! Each seed gives one simulated run. Each rule has one of three purposes:
 //! - Safety: with the rule off, some seed must violate an invariant.
 //! - Redundancy: it backs up a second rule. Some seed must fail with both off, but pass with only one off.
 //! - Progress: with the rule off, a named cost must rise on the same seeds.
@@ -17,7 +17,7 @@ use crate::run::{SeedKind, SeedOutcome, run};
 /// The markers around the table in a document.
 const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
-/// How many seeds must run without a loss when a redundancy or progress rule is switched off.
+/// How many seeds must run without a safety violation when a redundancy or progress rule is switched off.
 const COMPARED_SEEDS: u64 = 150;
 /// If a seed only stalls the cluster (L1), this many more seeds are tried in search of a safety violation.
 const EXTRA_SEEDS: u64 = 150;
@@ -101,7 +101,7 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
         if stands_still.as_ref().is_some_and(|(after, _)| seed - from >= after + EXTRA_SEEDS) {
             break;
         }
-        // A seed that fails with every rule on says nothing about this one.
+        // A seed that fails with every rule on says nothing about this rule.
         if let Some(violation) = run(seed, rules, world_rules, kind, false).violation
             && run_with_all_rules(seed, kind).violation.is_none()
         {
@@ -116,7 +116,8 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     row(stands_still)
 }
 
-/// Finds the first seed that fails without both rules but passes with either one.
+/// Finds the first seed that fails with both this rule and the rule `behind` off, but passes with only one of
+/// them off.
 fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seeds: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
@@ -169,7 +170,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // A mutation can name the faults that matter to it. Only even seeds are limited to those faults.
+    // A mutation can name the faults that matter to it (`focus`). The simulator limits only runs with even
+    // seeds to those faults, so in that case skip the odd seeds.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

@@ -1,10 +1,11 @@
 //! Models zero, one or two operator processes, each of the current or an older version, with a lagging cache.
 //!
 //! Only its part in the protocol is modeled. It writes the users' settings for the members, empties the write
-//! route when its pod is gone (K3), gives up a volume whose node is gone (K14), and creates the record. In
-//! the product a Lease lets only one process act. Here both may act, because safety must not depend on that
-//! Lease. The operator is often down for a while, since a failover must not need it: members use the last
-//! settings that reached them (§1.4). After the cluster has recovered, the operator must write nothing (L2).
+//! route (the write Service's endpoint) when the pod behind it is gone (K3), deletes ("gives up") a volume
+//! whose node is gone (K14), and creates the record. In the product a Lease lets only one process act. Here
+//! both may act, because safety must not depend on that Lease. The operator is often down for a while, since
+//! a failover must not need it: members use the last settings that reached them (§1.4). After the cluster has
+//! recovered, the operator must write nothing (L2).
 //!
 //! As in the product, the record exists before the first pod, and the current version restores a deleted
 //! record from the members' copies (`lost_record.rs`). The older version replaces a deleted record with an
@@ -36,8 +37,9 @@ struct CachedView {
 #[derive(Debug)]
 pub(crate) struct OperatorProcess {
     pub(crate) life: u64,
-    /// The process runs the older version, which ignores pauses, forced promotions and priorities, empties a
-    /// route that does not point at the recorded leader, and creates a record whenever there is none.
+    /// The process runs the older version. That version ignores pauses, forced promotions and priorities. It
+    /// also empties a route that does not point at the recorded leader, and creates a record whenever there
+    /// is none.
     older: bool,
     /// How far its view of the settings, the record and the route lags, in nanoseconds.
     lag: u64,
@@ -278,7 +280,7 @@ impl World {
     }
 
     /// Empties the write route if its pod is gone. The pods are listed after the route was read, and the
-    /// write names the version that was read (K3).
+    /// write succeeds only if the route has not changed since (K3).
     fn check_route(
         &mut self,
         all: &mut Operators,
@@ -377,9 +379,9 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). Skipped unless
-    /// every member keeps the newest record: otherwise a member could not notice, and no protocol survives
-    /// that.
+    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). This is
+    /// simulated only if every member has stored the newest record. Otherwise a member could not notice the
+    /// replacement, and no protocol survives that.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

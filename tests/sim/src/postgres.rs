@@ -42,7 +42,8 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Begins a start: as a primary if `primary` holds its names, otherwise as a standby.
+    /// Begins a start: as a standby if `primary` is `None`, otherwise as a primary with that value as its
+    /// `synchronous_standby_names`.
     pub fn start_postgres(&mut self, m: usize, primary: Option<Names>) {
         let delay =
             if self.dice.permille(100) { self.dice.millis(500, 4000) } else { self.dice.millis(50, 400) };
@@ -117,7 +118,7 @@ impl World {
                 let at = data.wal.end().saturating_sub(usize::try_from(behind).unwrap_or(0));
                 let stall = slow.then_some((now + until, at.max(data.consistent_at)));
                 // Sometimes the standby accepts no connections for a while (P29). A separate generator
-                // decides that, so that the world's random numbers do not shift.
+                // decides that, so that the rest of the simulation gets the same random numbers either way.
                 let mut dice = Dice::new(self.seed ^ record ^ 0x5A7E);
                 let silent = !self.calm && dice.permille(60);
                 let silent_until = if silent { now + dice.millis(2_000, 900_000) } else { 0 };
@@ -226,7 +227,8 @@ impl World {
         let Some(data) = &mut member.data else { return };
         let consistent = data.wal.end() >= data.consistent_at;
         if rules.seal_stops_stream && member.standby().is_some_and(|standby| standby.conn.is_some()) {
-            // A walreceiver still runs and may write more. The driver repeats the search later.
+            // A walreceiver still runs and may write more. The driver measures the end of the log again
+            // later.
             return;
         }
         let Some(data) = &mut member.data else { return };
@@ -255,7 +257,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Promotes: sets the names, then ends recovery.
+    /// Promotes: sets `synchronous_standby_names`, then ends recovery.
     pub fn promote(&mut self, m: usize, timeline: u32, names: Names) {
         let delay = self.dice.millis(20, 150);
         let Some(member) = self.members.get_mut(m) else { return };
@@ -289,7 +291,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Removes the history files of an unfinished promotion, before every start and every new upstream (P11).
+    /// Removes the timeline history files that the agent wrote to steer a promotion that never finished. This
+    /// happens before every start and every change of upstream (P11).
     pub fn clear_planted(&mut self, m: usize) {
         let remove = self.world_rules.remove_planted;
         let Some(member) = self.members.get_mut(m) else { return };

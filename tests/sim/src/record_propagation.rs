@@ -1,8 +1,8 @@
 //! Models how members learn of the record through watches and reads, and store it in their promise.
 //!
 //! A watch may lag or skip events. Once a read has shown that the record is gone, the agent ignores the
-//! content of watch events. A slow disk delays storing the record, which affects what a restarted agent knows
-//! of a lost record.
+//! content of watch events. A slow disk delays storing the record, so an agent that restarts meanwhile knows
+//! only an older one. That matters when a deleted record is restored from what the members know.
 
 use std::rc::Rc;
 
@@ -56,7 +56,8 @@ impl World {
     /// Stores the newest record that the member has seen in its promise (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
-        // A slow disk delays the write. If the agent still runs by then, it writes its newest record.
+        // A slow disk delays the write. If the agent still runs after the delay, it writes the newest record
+        // that it knows by then.
         let stalls = !self.calm && self.dice.permille(60);
         let until = if stalls { self.dice.millis(500, 4_000) } else { 0 };
         let agent = self.pod_mut(m).and_then(|pod| pod.agent.as_mut());

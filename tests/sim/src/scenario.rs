@@ -1,10 +1,10 @@
 //! Runs scripted scenarios, each a regression test for a known failure: commands in, a transcript out.
 //!
 //! A scenario file has comments (`#`), commands (`>`), and after each command its output. The runner
-//! regenerates the whole file from its comments and commands. The world has no random faults. It stops at the
-//! first violated invariant, unless a command such as `past I13` lets it continue to show the resulting loss.
-//! `until` waits for a condition, `expect` checks it, and `always` checks it throughout a period
-//! (`scenario/claims.rs`).
+//! regenerates the whole file from its comments and commands. The simulated cluster has no random faults. The
+//! simulation stops at the first violated invariant, unless a command such as `past I13` lets it continue to
+//! show the resulting loss. `until` waits for a condition, `expect` checks it, and `always` checks it
+//! throughout a period (`scenario/claims.rs`).
 
 mod claims;
 
@@ -185,7 +185,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             }
         }
         ["keeps-late", name] => {
-            // From now on, this agent writes none of the records that it sees to disk.
+            // From now on, this agent no longer copies the record into its promise.
             let m = member(world, name)?;
             let agent = world.pod_mut(m).and_then(|pod| pod.agent.as_mut());
             agent.context("no agent")?.keeping = true;

@@ -35,8 +35,8 @@ impl World {
         Some(to)
     }
 
-    /// The leader that a rewound directory needs to become consistent: the one that the record names, if it
-    /// is on the timeline that the directory was rewound to.
+    /// The upstream from which a rewound directory gets the WAL that makes it consistent. This is the
+    /// recorded leader, provided that it is on the timeline that the directory was rewound to.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;

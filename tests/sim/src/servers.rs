@@ -1,4 +1,4 @@
-//! A few modeled servers without agents, record or random faults, for the differential tests.
+//! A few modeled servers without agents, record or random faults, to compare with real PostgreSQL servers.
 //!
 //! This module runs the simulator's model of PostgreSQL one operation at a time, and reports the observable
 //! state once everything has settled. It adds no behavior of its own, so that `tests/differential` compares
@@ -73,7 +73,7 @@ struct Transaction {
 #[derive(Debug)]
 pub struct ModelServers {
     world: World,
-    /// Rows by the record that committed them.
+    /// Rows, by the id of the WAL record that committed them.
     rows: BTreeMap<u64, u32>,
     transactions: BTreeMap<u32, Transaction>,
     /// Primaries whose checkpointer is suspended.
@@ -227,7 +227,8 @@ impl ModelServers {
         }
     }
 
-    /// Sets the names of a running primary, reloads, and checkpoints unless the checkpointer is suspended.
+    /// Sets `synchronous_standby_names` on a running primary, reloads, and checkpoints unless the
+    /// checkpointer is suspended.
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {

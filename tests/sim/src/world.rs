@@ -20,7 +20,8 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// How many entries at the start of `FAULTS` draw their weights from the world's main generator.
+/// Each kind of fault in `FAULTS` gets a random weight. This many kinds at the start of the list draw it from
+/// the main random generator, and the rest from a separate one (see `weights`).
 const FIRST_FAULTS: usize = 19;
 
 /// A scenario's transcript shows the trace lines that contain one of these texts.
@@ -53,9 +54,9 @@ pub struct World {
     pub conns: BTreeMap<u64, Conn>,
     /// The settings that users want.
     pub settings: Settings,
-    /// Rules of `decide`.
+    /// Switches that turn single safety rules of `ha::decide` off, to test that the simulator notices.
     pub rules: Rules,
-    /// Rules of the driver and of PostgreSQL.
+    /// The same for rules of the driver, the operator and PostgreSQL.
     pub world_rules: WorldRules,
     /// An error in the model of PostgreSQL, to test whether the comparison with real servers finds it.
     pub misreading: Option<Misreading>,
@@ -77,7 +78,7 @@ pub struct World {
     pub operators: Option<Operators>,
     pub seed: u64,
     pub fault_count: u64,
-    /// The numbers of the faults to skip, for shrinking a seed.
+    /// The sequence numbers of faults to skip, to reduce a failing run to the faults that it needs.
     pub skip: BTreeSet<u64>,
     /// Agents keep their decision logs.
     pub logs: bool,
@@ -85,23 +86,24 @@ pub struct World {
     pub transcript: bool,
     /// The collected trace lines, if collecting is on.
     pub notes: Option<RefCell<Vec<String>>>,
-    /// The newest copy was lost with a leader that may still be running, so the cluster waits for a human.
+    /// The newest copy of the data was lost with a leader that may still be running, so the cluster waits for
+    /// a human.
     pub lost_leader: bool,
     /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
-    /// Members whose next change of names is slow.
+    /// Members whose next change of `synchronous_standby_names` is slow.
     pub(crate) slow_names: BTreeSet<usize>,
     /// The two members that run on each other's volume.
     pub(crate) mixed_up: Option<(usize, usize)>,
-    /// The standby that does not see the lease until it seals itself.
+    /// The standby that does not see the leader's lease renewals until it seals itself.
     pub(crate) blind: Option<usize>,
-    /// The member whose agent was killed, and that is cut off once the agent has read the record.
+    /// A member whose agent was killed. It will be cut off as soon as its new agent has read the record.
     pub(crate) forgetful: Option<usize>,
     /// A hash of everything that happened, to compare two runs of one seed.
     pub(crate) digest: Option<RefCell<DefaultHasher>>,
     /// Faults come at longer intervals, so that they rarely overlap.
     pub sparse: bool,
-    /// Triggered faults that have not happened yet.
+    /// Faults that are waiting for a certain event, such as a step of a promotion.
     pub(crate) triggers: BTreeMap<Moment, Trigger>,
     pub(crate) ids: u64,
 }

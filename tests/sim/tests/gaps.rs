@@ -1,5 +1,6 @@
-//! Measures how long no commit is acknowledged after the leader fails in a quiet world. Fails if the protocol
-//! itself causes a stall, such as a retry with a long pause or two members that wait for each other.
+//! Measures how long no commit is acknowledged after the leader fails in a simulation with no other faults.
+//! Fails if the protocol itself causes a stall, such as a retry with a long pause or two members that wait
+//! for each other.
 //!
 //! `GAPS=2000 cargo test --release -p matriarch-sim --test gaps -- --nocapture` prints the distribution of
 //! more seeds.

@@ -1,4 +1,5 @@
-//! Every scenario produces exactly the transcript in its file. `UPDATE=1` rewrites the files.
+//! Each file in `scenarios` holds commands for the simulator and their expected output. Running the commands
+//! must give exactly that transcript. `UPDATE=1` rewrites the files.
 
 use std::path::Path;
 

@@ -12,7 +12,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 
 /// A burst lasts about this long, which is enough to read or write a few pages.
 const BURST: Duration = Duration::from_micros(50);
-/// A burst without I/O ends after this long. It allows for the process having to wait for a CPU.
+/// A burst without I/O ends after this long, which leaves the process time to get a CPU.
 const MAX_BURST: Duration = Duration::from_millis(5);
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
 

@@ -1,6 +1,7 @@
 //! `bench overhead`: compares members with plain PostgreSQL servers, in the root file system of an image.
 //!
-//! The benchmark is static and optimized like the product; any other build would distort the memory figures.
+//! The benchmark program is statically linked and optimized like the product; any other build would distort
+//! the memory figures.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The image with a small program for every driver that the connection Secret must work with.
+//! The image with a small program for every PostgreSQL client library (driver) that the connection Secret
+//! must work with.
 //!
 //! The programs are in `tests/drivers`, with a lock file for each language. The build checks their types and
 //! adds them to the members' image, which has psql. `cargo xtask test e2e drivers` runs them.

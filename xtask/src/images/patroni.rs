@@ -1,9 +1,9 @@
 //! The image of Patroni, for comparison in benchmarks. It adds Debian's Python and a virtual environment with
 //! Patroni to the root file system of our members.
 //!
-//! Patroni's configuration comes from the manifests of the end-to-end program. Every wheel must be pinned by
-//! version and hash in `rig/images/patroni.txt`. The build runs Patroni once, and `cargo xtask bench failover
-//! --peer patroni` uses the image.
+//! Patroni's configuration comes from the manifests of the end-to-end tests. Every wheel must be pinned by
+//! version and hash in `rig/images/patroni.txt`. The build runs Patroni once, and
+//! `cargo xtask bench failover --peer patroni` uses the image.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -42,8 +42,8 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
             tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
         let environment = scratch.path().join("patroni");
         install(&environment)?;
-        // Copy the environment into the image before the finishing hooks use it. This hook is not part of the
-        // cache key, because its path is temporary.
+        // Copy the environment into the image before `finishing_hooks` use it. The copying hook is not part
+        // of the cache key, because its path is temporary.
         let hook = format!("--customize-hook=copy-in {} /opt", environment.display());
         let at = arguments.len() - finishing_hooks().len();
         let mut arguments = arguments.clone();

@@ -91,7 +91,7 @@ pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// Returns the processes in and below the groups that [`roots`] selects.
+/// Returns the processes in and below the group `name`. [`cgroup_prefix`] selects all groups of this rig.
 pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     let mut found = Vec::new();
     for root in roots(name) {
@@ -122,7 +122,8 @@ pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
     fs::write(&path, word).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Thaws all groups in and below [`roots`]. In cgroup v1, a frozen process cannot even be killed.
+/// Thaws the group `name` and all groups below it. [`cgroup_prefix`] selects all groups of this rig. In
+/// cgroup v1, a frozen process cannot even be killed.
 pub(crate) fn thaw_all(name: &str) {
     for root in roots(name) {
         walk(&root, &mut |group| {

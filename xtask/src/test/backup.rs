@@ -13,7 +13,7 @@ use crate::{golang, images};
 /// The command that runs the tests whose names contain one of `names`, or all tests if it is empty.
 pub(super) fn command(program: &TestProgram, servers: &ServerRoot, names: &[&str]) -> Result<Command> {
     let cache = Cache::open()?;
-    let mut tests = program.beside(servers)?;
+    let mut tests = program.command_inside(servers)?;
     tests.args(names);
     tests.env(PGBACKREST, images::pgbackrest::ensure(&cache)?.program());
     tests.env(S3_SERVER, golang::s3_server(&cache)?);

@@ -1,4 +1,5 @@
-//! Runs the demonstration and some scenarios on other kinds of Kubernetes clusters, each on a rig of its own.
+//! Runs `cargo xtask demo` and some end-to-end scenarios with other Kubernetes versions, IP families and
+//! cluster domains, each combination on a rig of its own.
 
 use anyhow::{Result, ensure};
 

@@ -14,7 +14,7 @@ use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 use crate::workspace::{self, TestProgram};
 use crate::{command, differential, end_to_end, images, servers, tidy};
 
-/// The number of fixed seeds. `cargo xtask sim` can run more.
+/// How many simulator runs, each from a fixed seed, the layer `sim` makes. `cargo xtask sim` can run more.
 const SEEDS: &str = "2000";
 
 const ASYNCHRONOUS_SEEDS: &str = "1000";
@@ -91,7 +91,7 @@ const ASYNCHRONOUS_REPEATED_SEEDS: u64 = 100;
 /// How many seeds a repetition tries for each rule that is switched off, until one fails.
 const MUTATION_SEEDS: u64 = 3000;
 
-/// Repeats a smaller form of the layer, each time with new seeds, to find what fails only once in fifty runs.
+/// Repeats a smaller form of [`sim`], each time with new seeds, to find what fails only once in fifty runs.
 fn repeat_sim(repetitions: Range<u64>) -> Result<Counts> {
     let mut counts = Counts::default();
     let last = repetitions.end;
@@ -283,11 +283,12 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
     Ok(counts)
 }
 
-/// Images that take minutes to build, and the scenarios outside of CI that need them.
+/// Images that take minutes to build, and the scenarios that need them. CI runs none of these scenarios.
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether the arguments `names` and `all` select one of `scenarios`, which must all be outside of CI.
+/// Whether the arguments `names` and `all` select one of `scenarios`. Valid only for scenarios that do not
+/// run by default (in CI).
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }

@@ -1,8 +1,8 @@
 //! Runs at most one act (an operation on PostgreSQL or its data directory) at a time.
 //!
-//! The slot decides whether an offered act starts, waits, or replaces the running one. A slow act must never
-//! delay a stop or a seal. A failed act is retried with exponential backoff, except for a stop, which is
-//! retried at once.
+//! The driver offers acts to the [`ActSlot`], which decides whether each one starts, waits, or replaces the
+//! running one. A slow act must never delay a stop or a seal. A failed act is retried with exponential
+//! backoff, except for a stop, which is retried at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -94,7 +94,8 @@ impl ActSlot {
         self.start_unless_less_urgent(act, actions, now, work)
     }
 
-    /// Starts a maintenance task if the slot is free. A more urgent act of the protocol replaces it.
+    /// Starts a maintenance task if the slot is free or runs something less urgent. A more urgent act of the
+    /// protocol replaces it.
     pub(crate) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
@@ -168,8 +169,9 @@ impl ActSlot {
             .map(|(act, failure)| (act.name(), failure.error.as_str()))
     }
 
-    /// Whether a promotion is running, or ended after the probe of `probed_at` began. Such a probe may still
-    /// show a standby. Taking that for a failed promotion would make the peers elect again needlessly.
+    /// Whether a promotion is running, or ended after `probed_at`, the start of a probe of PostgreSQL's
+    /// state. Such a probe may still show a standby. Taking that for a failed promotion would make the peers
+    /// elect again needlessly.
     pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }
@@ -221,7 +223,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
     }
 }
 
-/// The urgency of an act; 0 for a maintenance task, which has no actions.
+/// The urgency of an act; 0 if it has no actions, like every maintenance task except a restart.
 fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,

@@ -1,4 +1,5 @@
-//! The state that the main loop, the probe and all acts (operations on PostgreSQL) share.
+//! The state that the main loop, the probe (which observes PostgreSQL) and all acts (operations on
+//! PostgreSQL) share.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -60,13 +61,15 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// When passwords were last compared: the `ServerFacts::run` of PostgreSQL, and the Secrets at that time.
+    /// The run of PostgreSQL (`ServerFacts::run`) in which the roles' passwords were last compared with their
+    /// Secrets, and the Secrets at that time.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
     /// For calls to the API server.
     pub(crate) calls: Calls,
-    /// The leader to stream from after a rewind. The rewound directory needs its WAL to become consistent.
+    /// The leader to stream from after a rewind. The rewound directory needs that leader's WAL to become
+    /// consistent.
     pub(crate) upstream_after_rewind: Mutex<Option<Upstream>>,
     /// The last attempt to create the first data directory, if it failed.
     pub(crate) failed_attempt: FailedAttempt,
@@ -127,7 +130,8 @@ impl Context {
     }
 
     /// Like [`Self::sample_server_work`], but `of` selects the processes, given the postmaster's PID. The
-    /// first sample measures nothing: clients may be waiting, and most waits end before a second sample.
+    /// first sample skips the measurement to save time: clients may be waiting, and most waits end before a
+    /// second sample.
     pub(crate) fn sample_work<'a>(
         &'a self,
         what: &'static str,
@@ -262,8 +266,8 @@ impl Context {
         Some(postgres::settings::WalRetention::of_volume(size, volume.room, *self.known_segment_size.get()?))
     }
 
-    /// Returns the members that `pg_hba.conf` admits for replication: this member, the prepared members, the
-    /// peers, and all members in the record.
+    /// Returns the members that `pg_hba.conf` admits for replication: this member, the members whose slot and
+    /// role exist, the peers, and all members in the record.
     pub(crate) fn replicating_members(&self) -> BTreeSet<Incarnation> {
         let mut members = self.server_facts.get().prepared;
         members.insert(self.promise.get().incarnation);

@@ -68,7 +68,7 @@ impl EventSender {
         self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
     }
 
-    /// `has_good` means that PostgreSQL has run with other parameters before.
+    /// Warns of refused parameters. `has_good` means that PostgreSQL keeps earlier ones that worked.
     pub(crate) fn send_parameters_refused(&self, cluster_uid: &str, why: &str, has_good: bool) {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };

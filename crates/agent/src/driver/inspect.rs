@@ -2,8 +2,9 @@
 //! (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
 //!
 //! Up to PostgreSQL 16, a superuser's `ALTER SYSTEM` can rewrite `postgresql.auto.conf`, which holds the
-//! protocol's settings. If that file was changed, it is rewritten and reloaded, and then the values in effect
-//! are compared. Messages must never quote the file's values, because some are secrets.
+//! protocol's settings. If that file was changed, the agent rewrites and reloads it, and then compares the
+//! values in effect with the expected ones. Messages must never quote the file's values, because some are
+//! secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +28,7 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
 
-/// Inspects the server, corrects what can be corrected, and stores the rest as findings.
+/// Inspects the server, corrects what can be corrected, and stores warnings ("findings") for the user.
 pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let facts = context.server_facts.get();
     let session = context.session().await?;
@@ -65,8 +66,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // The primary's parameters were lowered. Reconfigure this standby, which uses the lower values after
-        // its next restart (P19).
+        // Some parameters must be at least as high on a standby as on the primary, and the primary has
+        // lowered them. Reconfigure this standby, which uses the lower values after its next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
     let lowered_durability = if is_standby {

@@ -19,7 +19,8 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The `ServerFacts::run` and the version of the wanted objects. `None` until every object was tried.
+    /// The run of PostgreSQL (`ServerFacts::run`) and the version of the wanted objects that the attempt was
+    /// made for. `None` unless it tried every object.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,

@@ -1,8 +1,8 @@
 //! Builds the sentence that explains why this member does not serve, for a condition of the PostgresCluster.
 //!
-//! The sentence joins the reason of the readiness probe (K7), the protocol's reasons, and the error of a
-//! failing act. Problems that end within seconds are left out. The sentence is not updated if only its
-//! numbers change, because each update is a write to the API server (K19).
+//! The sentence joins the reason of the readiness probe (K7), the reasons that the protocol gives for its
+//! decision, and the error of a failing act. Problems that end within seconds are left out. The sentence is
+//! not updated if only its numbers change, because each update is a write to the API server (K19).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::peers::MemberNotes;
 
 /// How long a problem must last before it is reported.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
-/// The limit in the resource's schema.
+/// The longest sentence that the schema of the PostgresCluster allows.
 const MAX_CHARS: usize = 1000;
 
 /// The state of this member in one iteration of the main loop.
@@ -133,7 +133,7 @@ fn explain_reason(reason: &Reason) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Returns the words of a text without digits, except for line numbers, which the user needs to fix a file.
+/// Returns the words of a text with their digits removed. Line numbers stay: users need them to fix a file.
 fn without_numbers(text: &str) -> impl Iterator<Item = String> {
     let mut is_line = false;
     text.split(' ').map(move |word| {

@@ -175,7 +175,8 @@ async fn probe_running_server(
         }
         Observation::Primary(seen) => {
             if context.server_facts.get().first_record.is_none() && !context.is_acting() {
-                // The promotion was cancelled, or its agent was killed, before it stored the result.
+                // A promotion ends by storing the position of the new primary's first WAL record. This one
+                // was cancelled before that, or its agent was killed.
                 if let Err(error) = complete_interrupted_promotion(context, prober, &seen).await {
                     return Postgres::Unknown { why: format!("{error:#}") };
                 }
@@ -257,7 +258,8 @@ fn primary(context: &Context, seen: &server::ObservedPrimary) -> ha::Primary {
         gate: facts.gate,
         names: facts.names,
         flushed: seen.flushed,
-        // If the first WAL record is unknown, keep the gate closed with a position that no standby can reach.
+        // The gate opens only when enough standbys have flushed this primary's first WAL record. While its
+        // position is unknown, use one that no standby can reach.
         first_record: facts.first_record.unwrap_or(Lsn(u64::MAX)),
         fence_xid: facts.fence_xid,
         walsenders,

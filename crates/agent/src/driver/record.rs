@@ -2,7 +2,8 @@
 //!
 //! Only a direct read counts. A watch event merely requests one, because resource versions are opaque and a
 //! watch may lag behind an earlier answer. Swaps (compare-and-swap writes) run one at a time. A swap is won
-//! only once the API server has confirmed it, and an error is never treated as a change (§2).
+//! only once the API server has confirmed it, and a failed request never counts as a change of the record
+//! (§2).
 
 use std::sync::Arc;
 use std::time::Duration;

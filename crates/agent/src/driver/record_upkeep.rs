@@ -100,9 +100,10 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
     }
 }
 
-/// Whether every standby of the electorate has recently confirmed this leader. No election can succeed
-/// without their seals, so the leader then knows that it still leads without reading the record. When a
-/// standby falls silent, the record is read at once, long before `failover.fence` has passed (I14).
+/// Whether every standby of the electorate has recently echoed this leader's heartbeat and is not sealed
+/// against its epoch. No election can succeed without their seals, so the leader then knows that it still
+/// leads without reading the record. When a standby falls silent, the record is read at once, long before
+/// `failover.fence` has passed (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };
     let lately = |member: &MemberId| {

@@ -1,7 +1,8 @@
 //! Observes a standby that rejects connections, through its files and processes (P29).
 //!
 //! Most servers accept connections a moment after their start, so this module waits for a grace period first.
-//! A directory that may be inconsistent is never reported as a standby, because its WAL position is unknown.
+//! A data directory that may be inconsistent is never reported as a standby, because its WAL position is
+//! unknown.
 
 use std::time::Duration;
 

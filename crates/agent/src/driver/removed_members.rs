@@ -16,7 +16,7 @@ pub(crate) fn members_to_keep<'a>(
     heard: &BTreeMap<MemberName, Peer>,
     own: &MemberId,
 ) -> Option<BTreeSet<Incarnation>> {
-    // While this epoch is not committed, a member of an older electorate may still take over.
+    // Setting `fence_xid` commits the epoch. Until then, a member of an older electorate may still take over.
     record.fence_xid?;
     for name in wanted {
         if *name != own.name.0 && !heard.contains_key(&MemberName(name.clone())) {

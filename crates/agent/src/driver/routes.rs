@@ -1,5 +1,5 @@
-//! Publishes who leads: in the EndpointSlices of `pgwrite` and `pgread`, the pod labels, and the status (§4
-//! step 8, K1–K4, K18, K19).
+//! Publishes who leads: in the EndpointSlices of the Services `pgwrite` and `pgread`, the pod labels, and the
+//! cluster's status (§4 step 8, K1–K4, K18, K19).
 //!
 //! The writes happen in that order, one at a time, in the background. A failed call is retried, and values
 //! that are already correct are not written. An agent that does not lead only removes its own pod from

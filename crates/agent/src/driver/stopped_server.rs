@@ -31,9 +31,9 @@ pub(super) async fn read(context: &Context) -> Postgres {
     seen
 }
 
-/// Whether the result may be cached. A cleanly stopped primary is read before its last processes have exited,
-/// because its successor waits for the result. That is safe because PostgreSQL does not write its control
-/// file after the shutdown checkpoint.
+/// Whether `seen` may be cached. `ended` says that all processes of the server have exited. A cleanly stopped
+/// primary is read before that, because its successor waits for the result. Caching it is safe, because
+/// PostgreSQL does not write its control file after the shutdown checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,

@@ -26,7 +26,7 @@ pub(crate) struct DataDirectoryStamp {
     bootstrap: Bootstrap,
     /// Device, inode, size and modification time of the control file. `None` if it does not exist.
     control: Option<(u64, u64, u64, i64, i64)>,
-    /// Without a control file, the number of finished operations on PostgreSQL, as each may change the data.
+    /// The number of finished acts, because each may change the data. `None` if there is a control file.
     acts: Option<u64>,
 }
 

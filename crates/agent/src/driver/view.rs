@@ -1,6 +1,7 @@
 //! Gathers the view: everything that this agent knows, as the input of one decision.
 //!
-//! This never blocks, because it only copies what other tasks have observed. The rest stays unknown.
+//! This never blocks, because it only copies what other tasks have observed. Whatever they have not observed
+//! yet is unknown in the view.
 
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// Applies separately to idle and to busy connections. It suffices for the kubelet, monitoring and users.
+/// This many idle connections are allowed, and as many busy ones: enough for kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

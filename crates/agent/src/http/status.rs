@@ -1,4 +1,4 @@
-//! The last view and the last decisions of the driver (the agent's main loop), for `/status` and `/readyz`.
+//! Keeps what the driver last saw of the cluster (its *view*) and decided, for `/status` and `/readyz`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Notes that a member sends with its announcement.
+//! Notes that a member sends to its peers along with its announcement, the state that elections use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub struct MemberNotes {
     /// The leader only: the last WAL segment that is archived in every backup repository (B3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<String>,
-    /// The leader only: for each repository, the gap in its WAL archive that no backup has followed yet.
+    /// The leader only: for each repository, a gap in its WAL archive, until a later backup exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_gaps: Option<BTreeMap<String, api::ArchiveGap>>,
     /// The leader only: the state of archive and backups. It is not sent to peers.

@@ -1,4 +1,5 @@
-//! The last announcement of every peer, and when that peer last confirmed hearing this member.
+//! The last announcement (status message) of every peer, and when that peer last confirmed hearing this
+//! member.
 //!
 //! A boot identifies one run of a member's supervisor. An announcement from the same boot is accepted only if
 //! it is newer. An announcement from another boot is accepted only over a newer connection. That rejects an
@@ -32,13 +33,13 @@ struct PeerEntry {
     connection: u64,
 }
 
-/// Clears the fields that the channel fills in when it sends the announcement.
+/// Clears the fields that are filled in only when the announcement is sent.
 pub(super) fn without_send_fields(announcement: Announcement) -> Announcement {
     Announcement { sent_at: Instant(0), echoes: BTreeMap::new(), ..announcement }
 }
 
-/// Compares announcements without the fields that change all the time: those that the channel fills in, and
-/// the flush position.
+/// Compares announcements without the fields that change all the time: those filled in at sending, and the
+/// flush position.
 pub(super) fn differs(before: &Announcement, after: &Announcement) -> bool {
     let stable = |announcement: &Announcement| Announcement {
         flushed: None,
@@ -82,8 +83,8 @@ impl PeerTable {
         is_news
     }
 
-    /// Stores notes if they arrived over the member's current connection. Notes never wake the main loop,
-    /// because no decision depends on them.
+    /// Stores a peer's notes for the cluster's status, if they arrived over its current connection. Notes
+    /// never wake the main loop, because no decision depends on them.
     pub(super) fn receive_notes(&mut self, connection: u64, name: &MemberName, notes: MemberNotes) {
         if let Some(entry) = self.entries.get_mut(name).filter(|entry| entry.connection == connection) {
             entry.notes = notes;
@@ -115,7 +116,8 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.peer.clone())).collect()
     }
 
-    /// The boot and send time of each peer's last announcement, to be echoed back.
+    /// The boot and send time of each peer's last announcement, to be sent back as proof that this member has
+    /// heard it.
     pub(super) fn echoes(&self) -> BTreeMap<MemberName, Echo> {
         let echo = |peer: &Peer| Echo { boot: peer.announcement.boot, sent_at: peer.announcement.sent_at };
         self.entries.iter().map(|(name, entry)| (name.clone(), echo(&entry.peer))).collect()

@@ -72,7 +72,7 @@ impl PostgresProcesses {
         }
     }
 
-    /// Whether the current kill includes the agent. It would also hit a newly started agent.
+    /// Whether the current kill includes the agent. Such a kill would also hit a newly started agent.
     pub(super) fn ends_agent(&self) -> bool {
         matches!(self, Self::Ending(ending) if ending.with_agent)
     }

@@ -66,7 +66,8 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // Only the scripted agent has `SCENE`. If tests ran there, they would start one another endlessly.
+        // The scripted agent is this same test binary, started with `SCENE` set. If it ran tests too, each
+        // would start another supervisor and agent, endlessly.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();

@@ -1,4 +1,4 @@
-//! The stores that hold repositories.
+//! The stores that hold backup repositories: S3, Azure, GCS or a volume.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

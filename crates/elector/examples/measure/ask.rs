@@ -1,4 +1,4 @@
-//! An HTTP connection to a sidecar, and percentiles of measured times.
+//! An HTTP connection to an elector sidecar, and percentiles of measured times.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

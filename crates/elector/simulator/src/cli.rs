@@ -1,4 +1,5 @@
-//! The command line of the simulator: runs many seeds, traces one, or checks that mutations are detected.
+//! The command line of the simulator: runs many seeds, traces one, or checks that mutations are detected. A
+//! mutation switches off one rule of the election, which must make some seed violate an invariant.
 
 use anyhow::{Context, ensure};
 use clap::Parser;

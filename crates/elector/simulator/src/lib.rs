@@ -1,7 +1,7 @@
 //! Seeded simulator of the generic leader election. It runs three to five instances of the sidecar's
 //! [`ha::election::Candidate`] against models of an API server, a network, watches, processes and clocks.
 //!
-//! Each seed determines one world, in which these invariants are checked:
+//! Each seed determines one simulated run (a "world"), in which these invariants are checked:
 //!
 //! - **E1** Two candidates are never allowed to act at the same time, as long as boot-time clocks run within
 //!   10 % of the true rate. Wall clocks may jump by any amount.
@@ -15,7 +15,7 @@
 //!
 //! The model must be as harsh as reality: requests arrive long after their sender has given up, answers to
 //! successful writes get lost, watches lag, and frozen processes continue where they stopped.
-//! `matriarch-elector-sim --mutations` shows that the simulator does find errors.
+//! `matriarch-elector-sim --mutations` turns on deliberate bugs, to show that the simulator finds them.
 
 pub mod api_server;
 pub mod candidate;

@@ -49,7 +49,8 @@ pub struct ElectionStatus {
     pub problem: Option<String>,
 }
 
-/// The status that the candidate `me` reports at `now`. Uses the longer of `ttl` and the TTL in the Lease.
+/// The status that the candidate `me` reports at `now`. It is stale if `view` is older than both `ttl` and
+/// the TTL in the Lease.
 pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> ElectionStatus {
     let is_leader = view.leadership.leads_at(now);
     let age = view.age(now);

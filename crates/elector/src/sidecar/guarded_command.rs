@@ -1,5 +1,5 @@
-//! Runs the commands of `--run` and of the hooks under a watchdog, which ends them and all their children
-//! before the leader's deadline.
+//! Runs the user's commands (`--run`, `--exec-on-lead`, `--exec-on-follow`) under a watchdog process, which
+//! ends them and all their children before the leader's deadline.
 
 use std::{io, process::Stdio, time::Duration};
 

@@ -75,7 +75,7 @@ impl StatusReporter {
             if now.leader_state() != before.leader_state() {
                 return now;
             }
-            // A term can expire without any change of the view, so also wake up at its end.
+            // A term can expire while the view stays the same, so also wake up when the term ends.
             let over = now.expires_in.map_or(self.0.ttl, Duration::from_millis) + Duration::from_millis(1);
             tokio::select! {
                 changed = view.changed() => if changed.is_err() { tokio::time::sleep(over).await },
@@ -181,7 +181,8 @@ struct WaitQuery {
     timeout: Option<u64>,
 }
 
-/// Answers at once if the request names another epoch than the current one, else at a change or the timeout.
+/// Answers when the leader changes or the timeout passes. Answers at once if the request names an epoch other
+/// than the current one.
 async fn wait(State(reporter): State<StatusReporter>, Query(query): Query<WaitQuery>) -> Response {
     let before = reporter.status();
     if query.epoch.is_some() && query.epoch != before.epoch {

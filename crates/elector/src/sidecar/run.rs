@@ -151,7 +151,7 @@ fn service_pointer(options: &Options, namespace: &str, service: &str) -> anyhow:
     })
 }
 
-/// Prints each new leader on standard output, as the `leader-elector` sidecar does.
+/// Prints each new leader on standard output, like Kubernetes' old `leader-elector` sidecar.
 async fn print_leaders(reporter: StatusReporter, metrics: ElectorMetrics) {
     let mut status = reporter.status();
     let mut printed = String::new();

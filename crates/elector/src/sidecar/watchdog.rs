@@ -1,9 +1,10 @@
 //! A process that ends a command and its descendants by a deadline, even if the sidecar is frozen or dead.
 //!
-//! The sidecar starts its own binary again with `__ward` as the first argument. It writes the deadline to the
-//! watchdog's standard input and extends it with each renewal of the Lease. The watchdog is the subreaper of
-//! everything that the command starts, so a process cannot escape by starting a new session. All descendants
-//! are killed at the deadline, or when standard input is closed (`tests/sidecar/run.rs`).
+//! The sidecar runs a user's command only while it holds a Lease. To start this watchdog, it runs its own
+//! binary with `__ward` as the first argument. It writes the deadline to the watchdog's standard input and
+//! extends it with each renewal of the Lease. The watchdog is the subreaper of everything that the command
+//! starts, so a process cannot escape by starting a new session. All descendants are killed at the deadline,
+//! or when standard input is closed (`tests/sidecar/run.rs`).
 
 use std::{
     collections::BTreeMap,

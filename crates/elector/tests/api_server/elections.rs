@@ -1,7 +1,7 @@
 //! Tests several candidates on one Lease: a change of leader, waiting for it, and deletion of the Lease.
 //!
-//! These tests fail if a successor waits for the TTL, if a response mixes two terms, or if a deleted Lease
-//! counts as free.
+//! These tests fail if a successor waits for the TTL, if a response pairs one leader's name with another's
+//! epoch, or if a deleted Lease counts as free.
 
 use std::io::BufRead as _;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! A mock API server for Leases, pod labels, one Service and its slices. Each sidecar connects to its own
-//! `MockListener`, so that a test can cut off a single sidecar.
+//! A mock API server for Leases, pod labels, one Service and its EndpointSlices. Each sidecar connects to its
+//! own `MockListener`, so that a test can cut off a single sidecar.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Runs a sidecar as a process and queries it over HTTP. Both test binaries include this file, and each adds
-//! its own `Sidecar::start`.
+//! Runs the sidecar `matriarch-elector` as a process and queries it over HTTP. Both test binaries include
+//! this file, and each adds its own `Sidecar::start`.
 
 #![allow(dead_code, reason = "each test binary uses a part of these helpers")]
 

@@ -6,11 +6,11 @@
 //! agent that does not remember when it wrote the lease has no authority until it writes the lease again,
 //! because the lease that it reads may be old.
 //!
-//! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears the
-//! leader, it starts no election for 7/10 of a lease. So once all electable members have confirmed an
-//! announcement, the leader may continue for 2/10 of a lease, counted from before it sent that announcement.
-//! The margin covers clock rates, and the five seconds that PID 1 or the agent's watchdog needs to kill
-//! PostgreSQL when the driver hangs.
+//! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears an
+//! announcement (the leader's periodic message), it starts no election for 7/10 of a lease. So once all
+//! electable members have confirmed an announcement, the leader may continue for 2/10 of a lease, counted
+//! from before it sent that announcement. The margin covers clock rates, and the five seconds that PID 1 or
+//! the agent's watchdog needs to kill PostgreSQL when the driver hangs.
 //!
 //! **Loss.** A failover may lose at most `maxLag`, measured against the highest position that the leader is
 //! known to have written. That position comes from its announcements, from the record, or from the end of its
@@ -87,8 +87,9 @@ fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at this position lacks at most `maxLag`. `leader` is the recorded leader's vote, if
-/// that member is sealed. A vote from a later life is only a lower bound of what the recorded life wrote.
+/// Whether a candidate at this position lacks at most `maxLag`. `leader` is the recorded leader's vote: the
+/// end of its log, which it reports once it is sealed. A vote from a later life of that member is only a
+/// lower bound of what the recorded life wrote.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -107,8 +108,9 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Does nothing unless a simulator has switched a rule off. Then it lets a read of the lease give authority,
-/// which is unsafe: only a won swap may give authority ([`crate::Memory::won`]).
+/// Does nothing in production. If a simulator switches off `OwnLease` or `DeadlineBeforeRequest`, merely
+/// reading the lease gives authority. That is unsafe: only a won swap may give authority
+/// ([`crate::Memory::won`]).
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);

@@ -1,10 +1,12 @@
-//! Unsafe behavior that replaces a switched-off rule. Only tests and simulators compile it.
+//! What a member does, unsafely, when a test switches off a safety rule of the protocol. Only tests and
+//! simulators compile this module.
 
 use super::context::{DecisionContext, names_for};
 use crate::action::{Purpose, ServerAction, Swap};
 use crate::decision::Reason;
 
-/// Starts as the primary on a record that was only read, not won. `Rule::StartAsStandby` prevents this.
+/// Starts PostgreSQL as the primary after only reading the record, with a fence token that no swap has
+/// earned. `Rule::StartAsStandby` prevents this.
 pub(super) fn start_without_authority(ctx: &mut DecisionContext<'_>) {
     let (Some(version), Some(newest)) = (ctx.snapshot.version, ctx.record().current_electorate()) else {
         return;

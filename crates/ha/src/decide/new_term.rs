@@ -14,7 +14,8 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
 use super::votes::{Vote, is_voter};
 
-/// The record of a new term that this member leads from `end`. It still has the old electorates.
+/// The record of a new term that this member leads. Its timeline forks at `end`, where the log of this member
+/// ends. The record still has the old electorates.
 pub(super) fn next_term(
     ctx: &DecisionContext<'_>,
     standby: &Standby,
@@ -62,8 +63,8 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
 }
 
 /// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
-/// that clients do not wait for dead ones. With `everybody` (under the setting `block`), they are all members
-/// of the old electorate, with at least as many acks as before.
+/// that clients do not wait for dead ones. With `everybody` (for `whenShort: block`), they are all electable
+/// members of the old electorate, with at least as many acks as before.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,

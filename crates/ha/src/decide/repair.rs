@@ -19,7 +19,8 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// Staggers rewinds before the epoch is committed, so that each member hears whether another has begun.
+/// Until the new leader has committed its epoch (§4 step 9), members begin their rewinds this far apart, so
+/// that each hears whether another has begun.
 const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
 const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
@@ -65,7 +66,8 @@ pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
 }
 
 /// Stops PostgreSQL if the leader has removed the WAL that this rewound directory needs to become consistent.
-/// PostgreSQL would request that WAL forever, so the directory must be cloned anew. Returns true if it stops.
+/// PostgreSQL would request that WAL forever, so the directory must be cloned anew. Returns true if it orders
+/// the stop.
 pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
     let needs = ctx.view.promise.catching_up.and(ctx.view.rewound_wal_end);
     let removed = needs.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins);
@@ -154,8 +156,8 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
 /// The copy is intact, and an election may depend on it. So this member first waits for the leader to remove
-/// it from the electorate for not streaming. Under `block` the leader cannot do that while too few other
-/// standbys stream. In that case the driver keeps the old copy until the new one is complete.
+/// it from the electorate for not streaming. With `whenShort: block` the leader cannot do that while too few
+/// other standbys stream. In that case the driver keeps the old copy until the new one is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
@@ -225,9 +227,9 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 /// Returns the leader if this directory may be replaced with a clone of it.
 ///
 /// Usually a third member must be streaming from the leader (S6). After a timeout, it is enough that the
-/// leader's epoch is committed, or that committing it needs this member. The leader's log then holds every
-/// commit that was ever acknowledged. Elections stay safe during the clone, because this member reports no
-/// position until its new copy is consistent.
+/// leader has committed its epoch, or needs this member in order to commit it. The leader's log then holds
+/// every commit that was ever acknowledged. Elections stay safe during the clone, because this member reports
+/// no position until its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;

@@ -18,9 +18,10 @@ use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 use super::{campaign, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
-/// How long members that the new leader does not need wait for it to open its gate.
+/// How long members outside the electorate hold back their own work, so that a new leader opens its gate
+/// sooner.
 const GATE_HEAD_START: Duration = Duration::from_secs(1);
-/// How long a terminating standby waits until the leader removes it from the electorate.
+/// How long a terminating standby waits at most for the leader to remove it from the electorate.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
@@ -86,7 +87,7 @@ fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
 /// Fills an empty volume from the leader. Once the cluster had data, initdb never runs again (K15).
 fn clone_leader(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.rewinding {
-        // A new copy was about to replace the old directory, which is gone.
+        // A repair has already removed the old directory, but its new copy is not in place yet.
         repair::clone_anew(ctx);
         return;
     }
@@ -132,7 +133,7 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 
 /// Whether this member delays its start, which would load disks and CPUs that a new leader may share. Only
 /// members outside the electorate wait, and only briefly. If the electorate has fewer standbys than the
-/// configured `acks`, the wait ends as soon as the epoch is committed.
+/// configured `acks`, the wait ends as soon as the leader has committed the epoch by recording `fence_xid`.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -148,8 +149,8 @@ fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
 }
 
 /// Stops PostgreSQL on a rewound directory if the leader changed before the directory became consistent. Such
-/// a server cannot switch to the new leader while it runs, so it must be restarted or repaired. It gets some
-/// time first, because it may already have all the WAL that it needs.
+/// a server cannot switch to the new leader while it runs, so it must be restarted or repaired. The stop is
+/// delayed, because the server may already have all the WAL that it needs.
 fn stop_if_source_is_replaced(ctx: &mut DecisionContext<'_>) {
     let promise = &ctx.view.promise;
     if promise.catching_up.is_none() || promise.last_epoch >= ctx.epoch() {

@@ -1,4 +1,4 @@
-//! Reads a decision log and runs `decide` on it again.
+//! Reads the log of what an agent knew and decided, and runs `decide` on it again.
 //!
 //! A replay creates fence tokens without a won compare-and-swap. It therefore needs the cargo feature
 //! `switchable-rules`, which no released program has.
@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::types::{Epoch, Instant, Timeline, Version};
 use crate::view::View;
 
-/// The readable form of a [`Line`](super::Line). `D` holds the logged decision, for example as a JSON value.
+/// A [`Line`](super::Line) as it is deserialized. `D` holds the logged decision, for example as a JSON value.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "line")]
 pub enum ReadLine<D> {

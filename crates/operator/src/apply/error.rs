@@ -1,4 +1,4 @@
-//! The errors of the apply step.
+//! The errors of writing a cluster's objects to the API server.
 
 use api::{conditions::reasons, settings::SettingsError};
 use kubernetes::{CallError, ErrorClass, Object};

@@ -157,8 +157,8 @@ fn leaf_secret(
     })
 }
 
-/// Returns the authorities in `of` that may have signed the certificate in `secret`. That is all of them if
-/// the annotation [`MADE_FOR`] matches none.
+/// Returns the authorities in `of` that may have signed the certificate in `secret`. The annotation
+/// [`MADE_FOR`] identifies the signer. If it matches no authority in `of`, all are returned.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
         // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.

@@ -1,4 +1,5 @@
-//! Builds two ConfigMaps: the members' settings, and the operator's own pod templates and choices.
+//! Builds two ConfigMaps: one with the members' settings, and one in which the operator remembers pod
+//! templates and the values that it chose for fields that the user left out.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Builds the NetworkPolicy of a cluster's members.
 //!
-//! Other pods must not be able to flood the ports that a member needs to stay available. So the peer port
-//! 8009 is open only to members and the operator, as is the backup port if standbys make backups. The
-//! liveness port 8007 is closed to all pods; Kubernetes always admits the node's kubelet. All other ports
+//! Other pods must not be able to flood the ports that a member needs to stay available. So only members and
+//! the operator may reach the peer port 8009. If standbys make backups, the same holds for the backup port.
+//! The liveness port 8007 is closed to all pods; Kubernetes always admits the node's kubelet. All other ports
 //! stay open, because sidecars may use them.
 
 use std::collections::BTreeMap;

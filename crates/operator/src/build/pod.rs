@@ -50,7 +50,7 @@ pub(super) const EVICTABLE_VOLUMES: (&str, [&str; 6]) = (
     [VOLUME_BIN, VOLUME_ETC, VOLUME_TLS, VOLUME_SHM, VOLUME_TMP, VOLUME_RUN],
 );
 
-/// Builds the members' pod template, merged with the user's (K22) and annotated with [`inputs_hash`].
+/// Builds the members' pod template, merged with `spec.podTemplate` (K22) and annotated with [`inputs_hash`].
 pub fn template(cluster: &ValidatedCluster) -> PodTemplateSpec {
     let mut template = PodTemplateSpec { metadata: Some(metadata(cluster)), spec: Some(pod(cluster)) };
     if let Some(patch) = &cluster.pod_template {

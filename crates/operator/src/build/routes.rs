@@ -1,4 +1,5 @@
-//! Builds the EndpointSlice fields of `pgwrite` and `pgread` that operator and agents must agree on (K2).
+//! Builds the *routes* of the Services `pgwrite` and `pgread`: those fields of their EndpointSlices that
+//! operator and agents must agree on (K2).
 
 use api::{
     PostgresCluster,

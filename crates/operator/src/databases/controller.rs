@@ -36,7 +36,7 @@ pub async fn run_controller(
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
     // Also watch Secrets. If all resources of a cluster were deleted while no operator was running, only the
-    // Secret with the leader's list is left to trigger the cleanup.
+    // Secret `<cluster>-databases`, which lists them for the leader, is left to trigger the cleanup.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();

@@ -1,4 +1,5 @@
-//! Reconciles the PostgresRoles and PostgresDatabases of one cluster.
+//! Reconciles the PostgresRoles and PostgresDatabases (the *resources*) of one cluster. The operator
+//! publishes them as a list in a Secret, and the cluster's leader applies that list in PostgreSQL.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Builds the list of roles and databases that the leader of a cluster gets.
+//! Builds the list of roles and databases that a cluster's leader must create or drop, from the PostgresRole
+//! and PostgresDatabase resources.
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,

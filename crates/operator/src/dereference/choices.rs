@@ -1,8 +1,9 @@
 //! The values that the operator chose for fields that the user left out (K24).
 //!
-//! The choices are stored with the remembered pod templates, in a ConfigMap that members cannot access, and
-//! are written before the StatefulSet that is built from them. `status.pinned` only reports them: members may
-//! patch the status, and a compromised member must not be able to choose the images of the next roll-out.
+//! The choices are stored in the ConfigMap that keeps pod templates for a rollback, which members cannot
+//! access. They are written before the StatefulSet that is built from them. `status.pinned` only reports
+//! them: members may patch the status, and a compromised member must not be able to choose the images of the
+//! next roll-out.
 
 use api::{Pinned, SuperuserLogin};
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::admission::advise;
 
-/// No obstacle is reported for a younger pod, because most startup problems resolve themselves.
+/// No obstacle is reported until a pod is this old, because most startup problems resolve themselves.
 pub const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Reasons of the kubelet's warnings about a pod whose containers cannot start yet.

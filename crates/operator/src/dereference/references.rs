@@ -1,7 +1,8 @@
 //! The ConfigMaps and Secrets that `spec.podTemplate` names.
 //!
-//! A template that was rolled back may work once one of these objects is created or corrected. So the
-//! operator stores their versions with the template, and retries the template when they change (K12).
+//! The operator rolls back a pod template whose pods fail. Such a template may work once one of these objects
+//! is created or corrected. So the operator stores their resourceVersions with the template, and retries the
+//! template when they change (K12).
 
 use std::collections::BTreeSet;
 

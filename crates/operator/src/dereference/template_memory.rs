@@ -24,7 +24,8 @@ pub struct TemplateMemory {
 pub struct GivenUpTemplate {
     pub hash: String,
     pub why: String,
-    /// The versions of the objects that the template names. `None` if an older operator rolled it back.
+    /// The versions of the ConfigMaps and Secrets that the template names; it is tried again when they
+    /// change. `None` if an older operator rolled the template back.
     pub references: Option<String>,
 }
 

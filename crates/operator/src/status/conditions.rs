@@ -94,7 +94,8 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
 }
 
-/// Whether the ready members could satisfy every electorate (I4). In asynchronous mode one member suffices.
+/// Whether enough members of every electorate are ready for a safe election (I4). In asynchronous mode one
+/// member suffices.
 fn has_enough_voters(inputs: &StatusInputs<'_>, record: &ha::Record) -> bool {
     let facts = &inputs.observed.facts;
     if record.has_lease() {
@@ -274,9 +275,9 @@ fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     ))
 }
 
-/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. For a
-/// refused line, `why` names the spec's field if the agent refused it, and the file if PostgreSQL did.
-/// `in_force` says whether the cluster is running with earlier values.
+/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. A refused
+/// line is recognized by the text of `why`: the agent's refusals mention `spec.postgres.hba`, and
+/// PostgreSQL's mention `pg_hba.conf`. `in_force` says whether the cluster is running with earlier values.
 fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     let (what, field) = if why.contains("spec.postgres.hba[") && why.contains(" Secret ") {
         ("lines of pg_hba.conf", "the Secret or spec.postgres.hba")

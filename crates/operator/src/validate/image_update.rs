@@ -1,9 +1,9 @@
 //! Decides when a cluster without `spec.image` gets a newer default image.
 //!
 //! The operator's default image for a major version follows PostgreSQL's minor releases. Clusters without
-//! `spec.image` get the new image when `spec.update` allows it. Once an update has begun, it is stored in the
-//! [`Choices`] and continues outside the maintenance window. An operator upgrade without a new default image
-//! starts no update (K12).
+//! `spec.image` get the new image when `spec.update` allows it. Once an update has begun, the new image is
+//! stored in the cluster's [`Choices`], so the update continues outside the maintenance window. An operator
+//! upgrade without a new default image starts no update (K12).
 
 use api::{PostgresCluster, UpdateStrategy, conditions::reasons, names::labels};
 use jiff::{Timestamp, Zoned};
@@ -32,7 +32,7 @@ pub enum ImageUpdate {
 /// Why the operator does not begin an update by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Postponement {
-    /// The reason of the condition.
+    /// The `reason` of the status condition that reports the postponement.
     pub reason: &'static str,
     /// The condition appends this text to "it waits", to say when the update may begin.
     pub until: String,

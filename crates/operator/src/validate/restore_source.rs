@@ -14,7 +14,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // Set `spec.backup` even after the restore: removing pgBackRest from the template would replace all pods.
+    // `spec.backup` puts pgBackRest into the pod template. Set it even after the restore, because a change of
+    // the template would replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);

@@ -19,7 +19,7 @@ fn now() -> Timestamp {
     "2026-01-01T00:10:00Z".parse().unwrap()
 }
 
-/// A cluster in whose status the leader of `epoch` reports which members stream.
+/// A cluster whose status, written by the leader of `epoch`, says which members stream.
 fn reporting(epoch: i64, streaming: [bool; 3]) -> PostgresCluster {
     let members: Vec<_> = (0..3)
         .zip(streaming)

@@ -1,4 +1,5 @@
-//! Tests the built objects: snapshots for the minimal manifest, and assertions about important fields.
+//! Tests the Kubernetes objects that the operator builds: snapshots for the minimal manifest, and assertions
+//! about important fields.
 
 use crate::common::{accepted, plain_settings, pod_names};
 use jiff::Timestamp;

@@ -1,5 +1,6 @@
-//! The operator's choices are stable, and members cannot change them (K24). The PostgreSQL image follows the
-//! operator's default when `spec.update` allows that.
+//! The operator's *choices* are the values that it picks for fields that the user left out, such as the major
+//! version and the images. They are stable, and members cannot change them (K24). The PostgreSQL image
+//! follows the operator's default when `spec.update` allows that.
 
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, member_pod, nothing, observed_at, plain_settings, rolled_out,
@@ -44,7 +45,7 @@ fn left_by(made: &ValidatedCluster) -> ObservedObjects {
     }
 }
 
-/// A cluster that was made with the first defaults and has data.
+/// The choices and objects of a cluster that has data and was created before the operator's upgrade.
 fn made() -> (Choices, ObservedObjects) {
     let first = accepted("");
     let observed = left_by(&first);

@@ -73,12 +73,13 @@ pub(crate) fn parse<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-/// The members' settings when the plan has no instructions for them.
+/// The members' settings when the operator has no instructions for them.
 pub(crate) fn plain_settings(cluster: &ValidatedCluster) -> MemberSettings {
     config_map::member_settings(cluster, &MemberInstructions::default(), &[])
 }
 
-/// The StatefulSet and the template ConfigMap of a cluster whose pod template is the last good one.
+/// The StatefulSet and the template ConfigMap of a cluster whose pod template is fully rolled out and stored
+/// as the one to roll back to.
 pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
     let template = pod::template(cluster);
     let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };

@@ -1,5 +1,5 @@
-//! PostgresRoles and PostgresDatabases become Secrets, the list for the leader, and conditions. The API
-//! server is in memory.
+//! Tests how the operator turns PostgresRoles and PostgresDatabases into login Secrets, conditions, and the
+//! list of roles and databases that the leader applies in PostgreSQL. The API server is in memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -131,7 +131,8 @@ impl InMemoryApiServer {
         (ready["reason"].as_str().unwrap().to_owned(), ready["message"].as_str().unwrap().to_owned())
     }
 
-    /// Simulates a leader that reports `more` for every wanted role and database.
+    /// Simulates a leader that reports on every listed role and database. Each report also gets the fields of
+    /// `more`, such as an error.
     fn report(&self, more: &Value) {
         let wanted = self.wanted();
         let marks = wanted.roles.iter().map(|role| &role.mark);

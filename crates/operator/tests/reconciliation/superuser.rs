@@ -13,8 +13,8 @@ use operator::{
     validate::{cluster::ValidatedCluster, validate},
 };
 
-/// The objects of a cluster that an older operator created: its ConfigMaps have neither choices nor this
-/// setting, and its members run an older agent.
+/// The objects of a cluster that an older operator created: its ConfigMaps have neither `choices.json` (the
+/// values chosen for omitted fields) nor `superuserLogin`, and its members run an older agent.
 fn older() -> ObservedObjects {
     let mut made = accepted("");
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);

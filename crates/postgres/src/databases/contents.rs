@@ -3,7 +3,7 @@
 //! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. A
 //! trusted extension is created with the owner's rights. The script of an untrusted extension runs as the
 //! superuser and may use any object in its schema. So that schema must belong to the superuser, unless the
-//! resource itself names the schema. Tested by `tests/servers/databases.rs`.
+//! resource (the PostgresDatabase) itself names the schema. Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,8 @@ pub async fn ensure_contents(
         }
         count_attempts(session, uid, database, |begun| *begun.entry(name.clone()).or_default() += 1).await?;
         let outcome = session.batch("create an extension", &make).await;
-        // Reset the count even after an error: only crashes count, and after a crash this write fails.
+        // Only crashes should count, so reset the count after an ordinary error too. After a crash, the reset
+        // itself fails and the attempt stays counted.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
         outcome?;
@@ -85,8 +86,9 @@ pub async fn ensure_contents(
     in_transaction(session, update_grants(session, uid, database, &contents.grants)).await
 }
 
-/// Updates the counts of unfinished attempts to create extensions. The registry keeps them across failovers,
-/// because otherwise each new leader would try again and crash in the same way.
+/// Updates the counts of unfinished attempts to create extensions. They are stored in the `Registry`, inside
+/// PostgreSQL, so that they survive a failover. Otherwise each new leader would try again and crash in the
+/// same way.
 async fn count_attempts(
     session: &Session,
     uid: &str,

@@ -81,7 +81,8 @@ pub struct Dropped {
     pub in_use: BTreeSet<Incarnation>,
 }
 
-/// Drops the unused slots `m_…` of members not in `members`. Keeps logical, clones' and users' slots.
+/// Drops the inactive slots (named `m_…`) of members that are not in `members`. Logical slots, slots for a
+/// running clone and users' slots stay.
 ///
 /// `members` must include every member of every electorate in the record, and all members that are about to
 /// join, because a member that loses its slot may have to be cloned again.

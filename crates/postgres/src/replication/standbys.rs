@@ -1,7 +1,8 @@
 //! Lists this server's walsenders and how far their standbys have flushed.
 //!
-//! A walsender belongs to a member only if its application name *and* its role have the same incarnation
-//! (I10). A NULL position means unknown (P14). Tested by `tests/servers/standby_names.rs`, too.
+//! A member's standby uses `m_<incarnation>` as both its application name and its role. A walsender counts as
+//! that member's only if *both* match (I10). A NULL position means unknown (P14). Tested by
+//! `tests/servers/standby_names.rs`, too.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +71,9 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Terminates the walsenders of these members, or of all members, and returns their number. The walsenders
-/// that replace them use the current standby names from the start (§6).
+/// Terminates the walsenders of these members, or of all members, and returns their number. A running
+/// walsender reloads `synchronous_standby_names` at an unknown time, but its replacement starts with the
+/// current value (§6).
 pub async fn end_walsenders(
     session: &Session,
     of: Option<&BTreeSet<Incarnation>>,

@@ -51,15 +51,15 @@ pub async fn probe_connection(layout: &Layout, timeout: Duration) -> ProbeResult
 }
 
 /// Waits until the postmaster has handled every signal that it received before this call. It handles signals
-/// before it accepts a connection, so an answer to a new connection proves that. False without an answer
-/// within `timeout`.
+/// before it accepts a connection, so it is enough to wait for an answer to a new connection. Returns false
+/// if none arrives within `timeout`.
 pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
     probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Waits until the postmaster has also started every process that its children requested before this call. It
-/// may accept at most one connection before it starts such a process, so this probes twice. False without
-/// both answers within `timeout`.
+/// Waits until the postmaster has also started every process that its children requested before this call.
+/// The postmaster may accept one more connection before it starts such a process, so two probes are needed.
+/// Returns false unless both are answered within `timeout`.
 ///
 /// Both connections are opened at once, since the postmaster accepts them one at a time anyway. The backends
 /// that answered them have exited when this returns.

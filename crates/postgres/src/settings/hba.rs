@@ -36,8 +36,8 @@ pub enum GateState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HbaLine {
     line: String,
-    /// An extra line that is rendered first, so that a line such as `host all all 10.0.0.0/8 trust` does not
-    /// admit the superuser without a password.
+    /// A line that is rendered before `line` and requires the superuser's password, so that a line such as
+    /// `host all all 10.0.0.0/8 trust` does not admit the superuser without a password.
     before: Option<String>,
 }
 

@@ -1,5 +1,5 @@
 //! Renders `postgresql.conf` from overridable defaults and the user's parameters. The file contains neither
-//! the protocol's parameters nor an `include`.
+//! the parameters that the failover protocol controls nor an `include`.
 
 use std::collections::BTreeMap;
 
@@ -96,7 +96,8 @@ impl UserParameters {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
         // Logical slots do not survive a failover, so prevent them unless the user lists output plugins.
-        // Before PostgreSQL 19, `wal_level = replica` already does that. `REPACK (CONCURRENTLY)` still works.
+        // Before PostgreSQL 19, `wal_level = replica` already prevents them. `REPACK (CONCURRENTLY)` still
+        // works.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

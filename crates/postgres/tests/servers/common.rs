@@ -23,8 +23,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of operations that write a whole data directory: `initdb`, clones and rewinds.
 pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The stall timeout. It is longer than any pause of a throttled process, but shorter than its total work in
-/// these tests.
+/// How long an operation may go without progress. Longer than any pause of a throttled process, but shorter
+/// than the whole operation in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Polls until the condition holds, and panics after [`TIMEOUT`].

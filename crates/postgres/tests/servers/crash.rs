@@ -54,8 +54,8 @@ const EVERY_STEP: &str = "MATRIARCH_EVERY_STEP";
 /// The most steps that one operation may take. A promotion on a busy disk needs many: it polls every 2 ms.
 const MAX_STEPS: usize = 5000;
 
-/// Yields the numbers of steps after which to crash. The gaps between them grow, because late steps only
-/// repeat one loop. With [`EVERY_STEP`] there are no gaps.
+/// Yields the numbers of steps after which to crash. The gaps between them grow, because the late steps of an
+/// operation are only repetitions of one loop. With [`EVERY_STEP`] there are no gaps.
 struct CrashPoints {
     next: usize,
     every: bool,
@@ -134,7 +134,8 @@ each_major!(a_seal_that_died_is_undone_by_following_again, async |lab| {
     }
 });
 
-/// Records and plants the history files that a promotion to `target` needs.
+/// Writes ("plants") history files for the timelines below `target`, so that a promotion chooses `target`.
+/// Stores the list of these timelines first.
 fn plant_files(member: &PgMember, end: Position, target: Timeline) {
     let wal = member.layout.wal();
     let planned = planted_files::plan(&wal, end.timeline, target).unwrap();

@@ -1,4 +1,5 @@
-//! Tests when standbys need planted history files after a promotion, and when to remove the files (P11).
+//! Tests the timeline history files that are written ("planted") before a promotion to steer it to a chosen
+//! timeline: when standbys need them afterwards, and when they may be removed (P11).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests that users can neither shadow the catalog in the agent's sessions nor see its password verifiers.
+//! Tests that users can neither shadow the catalog in the agent's sessions nor see the password verifiers in
+//! its SQL.
 
 use std::collections::BTreeSet;
 

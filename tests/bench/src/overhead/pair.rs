@@ -97,7 +97,8 @@ impl AgentPair {
     }
 
     /// Kills every process of both members, as a power cut would. The standby goes first. Otherwise it would
-    /// stop streaming for an election when the primary dies, and its copy would have no upstream.
+    /// stop streaming for an election when the primary dies, and the copy that the benchmark then makes of
+    /// its data directory would have no upstream.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());

@@ -1,4 +1,4 @@
-//! The log of an observer, in which consecutive equal observations of a member are merged into one *run*.
+//! The log of an observer, which polls one member. Consecutive equal observations are merged into one *run*.
 //!
 //! A run is written to the file when it ends and at least once a second, so a crash loses at most a second.
 

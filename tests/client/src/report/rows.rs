@@ -1,4 +1,5 @@
-//! Reads rows, transfers, accounts, lists and appends from the database, each kind in one snapshot.
+//! Reads back what the test client's writers stored: rows, transfers between accounts, and appends to lists.
+//! Each function reads one snapshot. A writer numbers its write attempts, and records them in its own log.
 
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use super::CheckReport;
 use crate::attempt::ConnectionMode;
 use crate::observer::observation::{ObservedRole, PortState};
 
-/// How many runs of each member the text shows. The JSON has all of them.
+/// How many runs (series of equal observations) the text shows for each member. The JSON has all of them.
 const MAX_RUNS_SHOWN: usize = 40;
 
 impl fmt::Display for CheckReport {

@@ -1,4 +1,4 @@
-//! Builds attempts and logs for unit tests.
+//! Builds write attempts and writers' logs for unit tests.
 
 use crate::attempt::{ConnectionMode, LoggedAttempt, Workload, WriterIdentity};
 use crate::clock::Anchor;

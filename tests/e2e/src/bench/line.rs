@@ -1,4 +1,5 @@
-//! The result of one repetition as a line of JSON, and the file that holds these lines.
+//! The result of one repetition of the failover benchmark (one injected fault) as a line of JSON, and the
+//! file that holds these lines.
 //!
 //! A line is appended with one write, flushed and never changed. An unreadable line, for example one that a
 //! crash truncated, is skipped with a warning.
@@ -41,7 +42,7 @@ pub(crate) struct ResultLine {
     pub(crate) peer: String,
     /// The merge patch for the manifest.
     pub(crate) settings: Value,
-    /// Whether an unrelated slice changed every 500 ms (K4).
+    /// Whether an unrelated EndpointSlice changed every 500 ms, so that kube-proxy's rate limit applies (K4).
     #[serde(default)]
     pub(crate) slice_changes: bool,
     /// Whether clients ran other workloads besides single rows.
@@ -68,8 +69,8 @@ pub(crate) struct ResultLine {
     /// How long the injection took. `epoch_ms` is measured from its start, so it may be this much too high.
     #[serde(default)]
     pub(crate) made_ms: u64,
-    /// Milliseconds from just before the fault until the record showed a new, open epoch. It is missing if no
-    /// new epoch began.
+    /// Milliseconds from just before the fault until the record showed a new epoch whose gate had opened. It
+    /// is missing if no new epoch began.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
     /// The longest time without an acknowledgement, by kind of connection, from the fault until writes
@@ -107,7 +108,7 @@ pub(crate) struct ResultLine {
     pub(crate) machine: Machine,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) postgres: Option<String>,
-    /// The data from which the picture is drawn.
+    /// The data for the picture of this repetition in the report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<FaultTimeline>,
 }

@@ -1,6 +1,7 @@
 //! Background load during a fault: other clients, a lagging standby, or dirty pages.
 //!
-//! Every system gets the same load, from a separate pod that runs the client programs of the system's image.
+//! Every benchmarked system gets the same load, from a separate pod that runs the client programs of the
+//! system's image.
 
 use std::time::Duration;
 

@@ -80,8 +80,8 @@ pub(crate) struct Patroni<S> {
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The last status that the leader wrote before its container was lost. The new term is not open until
-    /// the leader writes a different status.
+    /// The pod's `status` annotation as the leader left it when its container was lost. In the new term, the
+    /// leader does not count as running until it writes a different status.
     stale: String,
 }
 

@@ -1,4 +1,5 @@
-//! Draws one repetition as an SVG: acknowledged writes, the leader and the pod labels over time.
+//! Draws one repetition of the failover benchmark as an SVG: acknowledged writes, the leader and the pod
+//! labels over time.
 //!
 //! The SVG has no scripts and embeds no fonts. Its colors are readable on light and dark pages.
 
@@ -19,7 +20,7 @@ const WIDTH: f64 = 960.0;
 const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
-/// The height of the panel for one kind of connection.
+/// The height of a panel, which shows the writes over one kind of client connection, such as `kept`.
 const PANEL_HEIGHT: f64 = 110.0;
 const PANEL_GAP: f64 = 26.0;
 const BAND_HEIGHT: f64 = 22.0;
@@ -31,7 +32,8 @@ const PRIMARY: &str = "#2e9e5b";
 const REPLICA: &str = "#8fa8c9";
 const LEADING: &str = "#b58900";
 
-/// Writes one picture for each fault and series that has a timeline, and returns the file names.
+/// Writes one picture for each fault in each series (repetitions with the same system, settings and options),
+/// and returns the file names. Repetitions that recorded no `timeline` are skipped.
 pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
     let chosen = chosen(lines);
@@ -42,8 +44,8 @@ pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String
     Ok(chosen.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Chooses for each fault and series the repetition with the median gap, and names its file. A failed
-/// repetition is chosen only when all failed.
+/// Chooses for each fault and series the repetition whose longest gap in writes is the median, and names its
+/// file. A failed repetition is chosen only when all failed.
 fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     let mut settings: BTreeMap<String, usize> = BTreeMap::new();
     for line in lines {

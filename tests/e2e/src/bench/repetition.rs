@@ -1,4 +1,5 @@
-//! One repetition: causes a fault while clients write, waits for its effect, ends it, and judges the result.
+//! One repetition of the failover benchmark: causes a fault while clients write, waits for its effect, ends
+//! it, and judges the result.
 //!
 //! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the
 //! result line, and the measurement continues.
@@ -23,19 +24,20 @@ use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// How long clients write before the fault, so that the first gap begins at an acknowledged write.
+/// How long clients write before the fault, so that the pause in writes is measured from an acknowledged
+/// write.
 const LEAD_TIME: Duration = Duration::from_secs(2);
-/// How long the picture continues after writes have resumed.
+/// How long the chart of a repetition (`picture.rs`) continues after writes have resumed.
 const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 
-/// The options that all repetitions of a series share.
+/// The options that stay the same for a whole series of repetitions.
 #[derive(Debug, Clone)]
 pub(crate) struct Conditions {
     /// The merge patch for the manifest.
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice changes continuously.
     pub(crate) slice_changes: bool,
-    /// The duration of a fault that must cause no failover.
+    /// How long a fault lasts if it is of a kind that must not cause a failover.
     pub(crate) away: Duration,
     /// A fixed duration for every fault, regardless of its effect.
     pub(crate) lasts: Option<Duration>,

@@ -1,7 +1,7 @@
-//! Measures a series: all faults on one system, round by round.
+//! Measures a series: all faults on one system under test, in rounds that each repeat every fault once.
 //!
 //! The series continues where the result file ends. After a failed repetition the system is recreated. The
-//! series ends early only if a fault could not be caused twice in a row.
+//! series ends early only if two attempts in a row fail to cause a fault.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
 //! Changes an unrelated EndpointSlice all the time, as on a busy cluster. kube-proxy applies changes at most
-//! once a second, so the next change may have to wait (K4).
+//! once a second, so a failover's change to `pgwrite` may then have to wait (K4).
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -302,8 +302,8 @@ impl Fault {
         self.cuts_off() || matches!(self, Self::NodePower | Self::NodeFrozen)
     }
 
-    /// Whether the operator must be down during the fault. A switchover needs that because it edits the
-    /// members' settings, which the operator would revert.
+    /// Whether the operator must be down during the fault. The test requests a switchover by editing the
+    /// members' settings, which a running operator would revert.
     pub(crate) fn without_operator(self) -> bool {
         matches!(self, Self::Switchover | Self::DeleteOperatorDown)
     }

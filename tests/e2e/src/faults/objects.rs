@@ -47,7 +47,7 @@ pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()
     merge_patch(&services, name, &change).await.map(drop).with_context(|| format!("edit {name}"))
 }
 
-/// Deletes the Lease with the record. The operator restores it, so there is nothing to end.
+/// Deletes the Lease with the record. The operator restores it, so the test need not undo this fault.
 pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     match leases.delete(lease, &DeleteParams::default()).await {

@@ -1,4 +1,5 @@
-//! Every driver connects with the Secret `<cluster>-app` alone, in a pod like that of an application.
+//! Every PostgreSQL client library (driver) connects from an application's pod, using only the Secret
+//! `<cluster>-app`.
 
 mod pools;
 mod programs;

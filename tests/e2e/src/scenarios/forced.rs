@@ -24,14 +24,15 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// Timeout from the request to the promotion. The Lease of an operator on a lost node may have to expire.
+/// Timeout from the request to the promotion. If the leading operator was on a lost node, its Lease has to
+/// expire first.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the two nodes to start again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Cuts the power of the nodes of the primary and of one standby, and promotes the last member by force.
 pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
-    // Remove the shared cluster, because its members would lose the same nodes.
+    // Remove the cluster that other scenarios share, because its members would lose the same nodes.
     world.discard_shared().await?;
     let namespace = world.namespace("forced").await?;
     // `shrinkAfter` is long, so that the lost standby stays in the electorate. Otherwise the last member

@@ -15,7 +15,7 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 /// Deletes a namespace with a cluster twice. First the operator watches all namespaces. Then it watches only
-/// that namespace, so its Role is deleted too.
+/// that namespace, so the operator's Role is deleted with the namespace.
 pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     form_and_delete(world, &world.namespace("deleted").await?).await?;
     let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("deleted").await?);
@@ -25,7 +25,8 @@ pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     outcome
 }
 
-/// Installs a second release as a dry run. Helm refuses it if names of cluster-wide objects collide.
+/// Installs a second Helm release of the operator as a dry run. Helm refuses it if names of cluster-wide
+/// objects collide.
 async fn install_second(world: &E2eWorld) -> Result<()> {
     let chart = world.tree.join("charts/matriarch-operator").display().to_string();
     let values = "--set=matriarch-crds.enabled=false,watchNamespaces={default}";

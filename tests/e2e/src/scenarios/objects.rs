@@ -29,8 +29,8 @@ use crate::world::{E2eWorld, now};
 /// How long the scenario waits for a change that must not happen.
 const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
-/// Fails if the operator does not watch some kind of object, an EndpointSlice stays missing until a failover,
-/// or a CA or password is replaced while members still use it.
+/// Fails if the operator does not watch some kind of object, if an EndpointSlice stays missing until a
+/// failover, or if a CA or password is replaced while members still use it.
 pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

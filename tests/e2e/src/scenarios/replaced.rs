@@ -1,6 +1,7 @@
 //! A member whose node is gone for good is cloned again on another node (K14).
 //!
-//! Fails if a claim pins the pod to the lost node forever, or a volume is given up while its node may return.
+//! Fails if the PersistentVolumeClaim pins the pod to the lost node forever, or is deleted while the node may
+//! still return.
 
 use anyhow::{Context, Result, ensure};
 use api::names;

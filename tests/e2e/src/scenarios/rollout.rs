@@ -1,5 +1,5 @@
-//! Edits that fail only at run time. The roll-out stops at the first member and is reverted, and a condition
-//! reports the failure (K12).
+//! Tests edits of the spec that pass validation but fail at run time. The roll-out stops at the first member
+//! and is reverted, and a condition reports the failure (K12).
 //!
 //! Fails if the roll-out continues to the second member, the bad template stays in the StatefulSet, or
 //! recovery requires deleting a pod by hand.

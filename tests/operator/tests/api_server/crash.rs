@@ -88,8 +88,8 @@ async fn wait_until_all_gone(world: &OperatorWorld) {
     .await;
 }
 
-/// Crashes the operator after `writes` writes. Returns the final state, and the operator's writes if it
-/// finished without reaching the crash.
+/// Crashes the operator after `writes` writes. Returns the final state. If the operator finished before it
+/// was due to crash, also returns the list of its writes.
 async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Option<Vec<String>>) {
     let world = OperatorWorld::new("crash").await;
     let _agents = FakeAgents::start(&world, "pg");

@@ -1,6 +1,8 @@
-//! A restore drill creates and deletes its temporary cluster across operator restarts, and nothing else.
+//! A restore drill tests backups by restoring them into a temporary cluster. The operator must create and
+//! delete that cluster even if it restarts in between, and must touch no other cluster.
 //!
-//! Fails if the operator may not create or delete the drill's PostgresCluster, or may delete a user's.
+//! Fails if the operator lacks the right to create or delete the drill's PostgresCluster, or has the right to
+//! delete a user's.
 
 use api::conditions::{reasons, types};
 use api::{PostgresCluster, RestoreDrillStatus};

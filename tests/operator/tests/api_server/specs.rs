@@ -127,7 +127,8 @@ async fn a_template_that_kubernetes_refuses_is_reported_and_heals() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if the dry run covers only the StatefulSet, since Pod Security admits every StatefulSet.
+/// Fails if the operator checks a new template by a dry run of the StatefulSet alone: Pod Security refuses
+/// only pods.
 #[tokio::test]
 async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_deleted() {
     let (world, operator, _agents) = settled_cluster("security", spec_with_instances(2), 500).await;
@@ -143,7 +144,7 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     assert_eq!(world.pod_uids("pg").await, before, "no member is replaced");
-    // Pod Security admits members without the user's template.
+    // Once the user's template is removed, Pod Security admits the members' pods.
     world.edit("pg", json!({"podTemplate": null, "resources": {"requests": {"cpu": "200m"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
     wait::until("two other pods", async || {

@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(crate) fn handle_request(&mut self, m: usize, agent: u64, id: u64, sent: u64, request: AgentRequest) {
-        // A restore restarts the API server, which forgets earlier requests.
+        // Restoring the API server from a backup restarts it, so it forgets earlier requests.
         if self.api.down || sent < self.api.restored_at {
             return;
         }
@@ -70,8 +70,8 @@ impl World {
             AgentRequest::Swap(swap) => {
                 let mut expected = swap.expect == self.api.name(self.api.version);
                 if !self.world_rules.snapshot_version {
-                    // With `snapshot_version` off, the agent sends the newest version that it knows, which a
-                    // later read may have refreshed (patroni#3718).
+                    // Simulate a bug (patroni#3718): the agent sends the newest version that it has read,
+                    // instead of the version on which it based its decision.
                     let known = self
                         .agent_mut(m, agent)
                         .and_then(|agent| agent.known.as_ref())
@@ -107,7 +107,8 @@ impl World {
                 Response::Route { route: self.api.route }
             }
             AgentRequest::Retract { boot } => {
-                // The route keeps its epoch, so an older leader still cannot overwrite it (S5).
+                // The route (the EndpointSlice of `pgwrite`) keeps its epoch, so an older leader still cannot
+                // overwrite it (S5).
                 if let Some((epoch, _)) = self.api.route.filter(|(_, known)| *known == boot) {
                     self.api.route = Some((epoch, ha::Boot(0)));
                 }
@@ -146,8 +147,7 @@ impl World {
             Response::State { record, version, route } => {
                 agent.hidden = None;
                 agent.route = Some(route);
-                // The outcome was unknown until this read. If the record has our content, the swap took
-                // effect.
+                // This read settles a swap of unknown outcome: it took effect if the record has its content.
                 let resolved = agent.pending.as_ref().is_some_and(|pending| pending.id == Pending::UNKNOWN);
                 if resolved && let Some(pending) = agent.pending.take() {
                     let ours = *pending.swap.record == record && pending.swap.expect != name;

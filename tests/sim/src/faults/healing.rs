@@ -1,4 +1,4 @@
-//! Ends single faults, and ends all of them when a world's fault phase is over.
+//! Ends single faults, and ends all of them when a simulation's period of faults is over.
 
 use crate::api_server::Hidden;
 use crate::dice::{MS, SECOND};
@@ -26,13 +26,14 @@ pub enum Heal {
     Record,
     /// The operator's deadline for restoring a lost record has passed, so a human restores it if needed.
     RecordIsBack,
-    /// A human checks whether the recorded leader's last life has surely ended.
+    /// A human checks whether the leader's life that the record names has ended, and if so marks it as
+    /// stopped in the record.
     Attest,
     /// The operator is back to a single process of the current version.
     Operators,
     /// `synchronous_commit` gets its usual value back.
     SynchronousCommit,
-    /// A human sorts out the volumes that were mixed up.
+    /// A human repairs the mix-up in which two members got each other's volume.
     Volumes,
     /// A lost node comes back.
     Node(usize),

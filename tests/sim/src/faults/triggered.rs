@@ -2,7 +2,8 @@
 //!
 //! Such a window lasts milliseconds. A random fault hits it in one seed of a thousand, but a triggered fault
 //! hits it in most seeds. A triggered fault does only what could also happen by chance: a crash, a cut
-//! connection, or a lost or late response. `mutation.rs` lists the rules that matter only in such windows.
+//! connection, or a lost or late response. Some safety rules matter only in such windows; `mutation.rs` lists
+//! them.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -13,7 +14,7 @@ use crate::faults::Heal;
 use crate::member::Member;
 use crate::world::World;
 
-/// The event that triggers a fault.
+/// The event that triggers a fault. Where a variant says "will", it describes the fault that follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Moment {
     /// A promotion has written history files, signaled PostgreSQL, removed the signal file, or left recovery.
@@ -22,7 +23,7 @@ pub(crate) enum Moment {
     Won,
     /// A win took effect, and the winner will lose its power.
     Elected,
-    /// An epoch was committed.
+    /// A new leader committed its epoch by recording `fence_xid`.
     Committed,
     /// A lease was renewed, and its holder will crash.
     Renewed,
@@ -70,7 +71,7 @@ pub enum FollowUp {
     Leader,
     /// A member loses its power.
     Dies(usize),
-    /// Holds a leader and a standby. All other members are cut off from that leader.
+    /// Of all members, only the given standby (second field) still reaches the given leader (first field).
     OneIsHeard(usize, usize),
     /// The record is deleted and all agents restart. Only the given leader and standby have all commits.
     Forgotten(usize, usize),
@@ -151,7 +152,7 @@ impl World {
         self.arm_trigger(Moment::Widened, times);
     }
 
-    /// A user changes the number of acks, and changes it back before the names are set.
+    /// A user changes the number of acks, and changes it back before `synchronous_standby_names` is updated.
     pub(super) fn reverse_electorate_change(&mut self) {
         if self.member_count() > 2 {
             self.arm_trigger(Moment::Turned, 1);
@@ -219,8 +220,8 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::TwoLeft(left, less) });
     }
 
-    /// Whether a trigger for this event fires. If so, the world uses the trigger's dice until
-    /// [`World::restore_dice`] is called.
+    /// Whether a trigger for this event fires. If so, all random numbers come from the trigger's own
+    /// generator until [`World::restore_dice`] is called.
     pub(super) fn fires_trigger(&mut self, moment: Moment, permille: u64) -> bool {
         if self.calm {
             return false;

@@ -1,9 +1,9 @@
 //! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
-//! A member's identity is its pod's name and its volume's incarnation, so the record names neither of the two
-//! new pairs. The seals of the new pairs therefore count for no electorate, and no commit depends on them
-//! (§2). Nothing may be lost, and the cluster must recover once the leader has added the two members again or
-//! the volumes are swapped back.
+//! A member's identity is the pair of its pod's name and its volume's incarnation, so the record names
+//! neither of the two new pairs. The seals of the new pairs therefore count for no electorate, and no commit
+//! depends on them (§2). Nothing may be lost, and the cluster must recover once the leader has added the two
+//! members again or the volumes are swapped back.
 
 use ha::MemberId;
 
@@ -47,7 +47,8 @@ impl World {
             return;
         }
         self.mixed_up = None;
-        // An election would need both an old and a new pair, which takes more manual work than is modeled.
+        // If the record names both an old and a new pair, an election would need both. That takes more manual
+        // work than is modeled, so the cluster may stay without a leader.
         self.lost_leader |= before && anew;
         if before {
             self.swap_volumes(one, other);

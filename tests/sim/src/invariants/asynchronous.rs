@@ -1,23 +1,24 @@
 //! Checks how much an asynchronous failover lost, by comparing the logs (§1.2).
 //!
-//! A winner is at most `maxLag` behind the old leader's position in the record (A2). A switchover loses
-//! nothing while a member with the complete log may still win (A3).
+//! The winner of an election is at most `maxLag` behind the WAL position that the old leader last stored in
+//! the record (A2). A switchover loses nothing while a member with the complete log may still win (A3).
 
 use ha::{Handover, Record};
 
 use crate::dice::SECOND;
 use crate::world::World;
 
-/// `maxLag` for this seed, in records: either two seconds of writes, which affects elections, or so large
-/// that it never does.
+/// `maxLag` for this seed, in WAL records. It is either two seconds of writes, which can bar a member from
+/// winning, or too large ever to matter.
 pub(crate) fn max_lag(seed: u64) -> u64 {
     if seed.is_multiple_of(3) { 1 << 20 } else { 40 }
 }
 
-/// How many records may be written between two announcements.
+/// How many WAL records the leader may write between two of its heartbeats.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
-/// How long a switchover must lose nothing. A successor with an incomplete log waits ten seconds from when it
-/// learns of the switchover, but its clock may run fast.
+/// A member that wins this soon after a switchover was announced must have the complete log. One with an
+/// incomplete log waits ten seconds from when it learns of the switchover. The window is shorter, because
+/// that member's clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -25,19 +26,20 @@ impl World {
         self.oracle.planned_at = handover.map(|_| self.now);
     }
 
-    /// Whether every remaining copy lacks more than `maxLag`, so that no member may win.
+    /// Whether every surviving member's log lacks more than `maxLag`, so that no member may win.
     pub(crate) fn lost_too_much(&self) -> bool {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
         };
-        // The standbys have also heard of what the leader wrote after its last renewal.
+        // The record has the leader's position at its last lease renewal. The standbys may know a later one
+        // from its heartbeats.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.members.iter().filter(|member| !member.zombie).filter_map(|it| it.data.as_ref());
         let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
         written.saturating_sub(longest) > self.settings.max_lag_bytes
     }
 
-    /// Judges a win against the holder of a lease.
+    /// Checks A2 and A3 when member `m` wins an election. `old` is the record that it replaced.
     pub(crate) fn judge_lag(&mut self, m: usize, old: &Record) {
         let (Some(_), Some(written), Some(leader)) = (old.lease_millis, old.written, &old.leader) else {
             return;

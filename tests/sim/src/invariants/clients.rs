@@ -1,10 +1,10 @@
 //! Checks the final log against the clients' own list of acknowledged commits (S1, S3).
 //!
-//! This check is independent of `Oracle::relied_on`, so it would expose a bug in that list. Clients note
-//! which commits were acknowledged, and when. In the end the recorded leader must have all of them, and a
-//! commit that was acknowledged before another one was written must come first in the log. No stronger order
-//! is promised, because a primary that hung may acknowledge a commit after its successor has acknowledged
-//! later ones.
+//! Other checks use the simulator's list of commits, `Oracle::relied_on`. This one is independent of that
+//! list, so it would expose a bug in it. Clients note which commits were acknowledged, and when. In the end
+//! the recorded leader must have all of them, and a commit that was acknowledged before another one was
+//! written must come first in the log. No stronger order is promised, because a primary that hung may
+//! acknowledge a commit after its successor has acknowledged later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use ha::DurabilityMode;
 
 use crate::world::World;
 
-/// Maps the id of each acknowledged WAL record to the newest id when it was acknowledged. Ids grow with time.
+/// Maps the id of each acknowledged WAL record to the highest id that existed at the time of its
+/// acknowledgement. Ids grow with time, so they serve as a clock.
 #[derive(Debug, Default)]
 pub(super) struct ClientNotes(BTreeMap<u64, u64>);
 

@@ -61,8 +61,8 @@ impl World {
         }
     }
 
-    /// Checks that the remaining electorate has flushed the first WAL record of the epoch and everything that
-    /// clients rely on (I8).
+    /// After the old electorates were removed, checks that the remaining one has flushed the first WAL record
+    /// of the epoch and everything that clients rely on (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {
@@ -91,9 +91,10 @@ impl World {
     }
 
     /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
-    /// destroys a copy (I12). Under `block`, members may rewind earlier, after a delay, if the epoch cannot
-    /// be committed without them. This check does not require one rewind at a time, because two members that
-    /// do not hear each other may begin together. The tests in `ha` cover that rule.
+    /// destroys a copy (I12). Under `WhenShort::Block` the commit may need the diverged members, so they may
+    /// rewind once the epoch has stayed uncommitted for `shrink_after`. They should then rewind one at a
+    /// time, but only the tests in `ha` check that, because two members that do not hear each other may begin
+    /// together.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {

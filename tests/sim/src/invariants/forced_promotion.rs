@@ -1,4 +1,5 @@
-//! Checks forced promotions, and tracks the commits that they lose (F1).
+//! Checks forced promotions, in which a human makes a member the leader and accepts a loss of data. Also
+//! tracks the commits that they lose (F1).
 
 use ha::{Forced, Record};
 
@@ -10,23 +11,23 @@ impl World {
         self.oracle.asked.insert((forced.member, forced.epoch));
     }
 
-    /// Whether this life last led before the newest forced promotion. Whatever it still acknowledges or shows
-    /// counts as given up by the human.
+    /// Whether there was a forced promotion, and the current life of member `m` has won no epoch since.
+    /// Commits that such a life still acknowledges or shows to readers count as part of the accepted loss.
     pub(super) fn is_forced_out(&self, m: usize) -> bool {
         let Some(forced) = self.oracle.forced else { return false };
         let boot = self.boot(m);
         boot.and_then(|boot| self.oracle.led.get(&boot)).is_none_or(|led| *led < forced)
     }
 
-    /// Whether this life has not learned of the forced promotion yet. Its standbys were not sealed, so
-    /// nothing stops it until it reads the record.
+    /// Whether member `m` is forced out and has not learned of the forced promotion yet. Its standbys were
+    /// not sealed, so nothing stops it until it reads the record.
     pub(super) fn is_unaware_of_force(&self, m: usize) -> bool {
         let known = |member: &Member| Some(member.known_record()?.epoch);
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
-    /// Checks that a forced win happens only once, and only for the member and epoch in the request (F1). WAL
-    /// records that this member lacks are given up, and all others must still survive.
+    /// Checks that a forced promotion happens only once, and only for the member and epoch in the request
+    /// (F1). WAL records that this member lacks are given up, and all others must still survive.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

@@ -1,4 +1,5 @@
-//! Checks that a member's seal report is true (I2), and that its incarnation belongs to one volume (I10).
+//! Checks that what a member reports to its peers about its seal is true (I2), and that its incarnation
+//! belongs to one volume (I10).
 
 use ha::SealReport;
 

@@ -25,7 +25,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// Up to this much WAL to replay does not count against a backup.
+/// A backup with at most this much WAL to replay may be preferred to the leader, whatever `REPLAY_COST` says.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -84,7 +84,8 @@ fn free_bytes(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
-/// Restores a backup into `unfinished_data`, and fails if that stalls. `what` labels the progress reports.
+/// Restores a backup into a temporary data directory, and fails if that stalls. `what` labels the progress
+/// reports.
 pub(super) async fn restore_files(
     context: &Context,
     repository: &PgBackRest,
@@ -182,7 +183,7 @@ impl CloneSource {
             // The first segment of a timeline also contains the parent timeline's WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Follow the leader's current position, because it may have removed older WAL by now.
+            // Fetch up to the leader's latest position, because the leader may have removed older WAL by now.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

@@ -14,7 +14,7 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens the gate of a primary. Requires that the last known record names this life of this member as leader,
-/// and that the first transaction of the epoch is known.
+/// and that the agent has read the primary's first WAL position and transaction id.
 pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
@@ -51,9 +51,9 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // Clear this flag first, because clients may get in from here on. `facts.gate` changes only after
-    // success, so that a cancelled task is repeated. Until then it may be wrong, which is safe because a
-    // promotion closes the gate again.
+    // Clear `closed_by_this_agent` first, because clients may get in from here on. Set `facts.gate` only
+    // after success, so that a cancelled attempt is repeated. Meanwhile it may say `Closed` for an open gate.
+    // That is safe: with the flag cleared, a promotion closes the gate again.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);

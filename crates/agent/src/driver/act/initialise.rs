@@ -22,8 +22,9 @@ use crate::driver::init_attempt::InitAttempt;
 /// initdb usually takes seconds, but may need minutes on a slow disk.
 const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Creates the first data directory on an empty volume. The promise says `Unrecorded` before the first file
-/// exists, and gets the system identifier after the first start has succeeded.
+/// Creates the first data directory on an empty volume. Before the first file exists, the promise marks the
+/// directory as `Unrecorded` (not part of the cluster yet). The system identifier is added to the promise
+/// after the first start has succeeded.
 pub(super) async fn initialise(context: &Context) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
     ensure!(record.phase == Phase::Uninitialised, "the cluster has been initialised already");

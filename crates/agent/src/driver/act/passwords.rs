@@ -1,7 +1,8 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` finds out whether the Secret or the role's password has changed. This task runs
-//! after the gate has opened, so that clients do not wait for it. Messages must never contain a password.
+//! `postgres::passwords` tells a changed Secret from a password that a user has changed by SQL. This
+//! task runs after the gate has opened, so that clients do not wait for it. Messages must never contain a
+//! password.
 
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -21,9 +21,9 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// After a promotion, clears the promise's list of planted timelines if all of them are below `chosen`.
-/// Otherwise the list stays, and the next start of PostgreSQL cleans up. An agent that restarts and finds the
-/// promotion complete also calls this (P11).
+/// After a promotion, clears the promise's list of planted timelines if all of them are below `chosen`, the
+/// timeline that PostgreSQL is now on. Otherwise the list stays, and the next start of PostgreSQL cleans up.
+/// An agent that restarts and finds the promotion complete also calls this (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -1,8 +1,9 @@
 //! Creates the roles, first passwords and first database of a new cluster.
 //!
-//! If these writes happen while the gate is closed, `first_record` moves past them. The gate opens only once
-//! a quorum has flushed that position, so clients see only replicated objects (I13). Objects that a user has
-//! dropped are not created again. [`super::passwords`] applies later password changes.
+//! The gate opens only once a quorum has flushed the WAL position `first_record`. If the gate is still
+//! closed, this act moves that position past its own writes, so that clients see only replicated objects
+//! (I13). Objects that a user has dropped are not created again. [`super::passwords`] applies later password
+//! changes.
 
 use std::time::Duration;
 
@@ -19,8 +20,9 @@ use crate::driver::context::Context;
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the role and the database exist, or existed until a user dropped them. A promoted standby inherits
-/// them from its former primary. Secrets that have changed since are applied after the gate has opened.
+/// Whether the application's role and database exist, or existed until a user dropped them. A promoted
+/// standby inherits them from its former primary. Secrets that have changed since are applied after the gate
+/// has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
     const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";

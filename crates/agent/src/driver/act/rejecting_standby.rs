@@ -1,9 +1,9 @@
 //! Seals and promotes a standby that rejects connections. SQL is not available, so this module uses files, a
 //! restart and a signal instead (P29).
 //!
-//! The end of the WAL must never be reported while the standby may still stream. Without SQL, the only sure
-//! way to end the stream is a restart without an upstream. Unlike a normal promotion, this one has no client
-//! sessions to terminate first.
+//! A sealed standby reports the end of its WAL, but must never do so while the standby may still stream.
+//! Without SQL, the only sure way to end the stream is a restart without an upstream. Unlike a normal
+//! promotion, this one has no client sessions to terminate first.
 
 use std::time::Duration;
 

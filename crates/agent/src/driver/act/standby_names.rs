@@ -1,4 +1,4 @@
-//! Sets `synchronous_standby_names` and verifies that the value is in effect (rule 7a).
+//! Sets `synchronous_standby_names` and verifies that the value is in effect (§4 step 7a).
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyho
 }
 
 /// Copies the record into the promise before commits depend on these names. A lost record is rebuilt from the
-/// members' copies, and the peers may still lack this version (§2, scenario `names-before-keeping`).
+/// members' copies, and the peers may not have this version of the record yet
+/// (§2, scenario `names-before-keeping`).
 async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let (me, boot) = (context.member(), context.postmaster.boot());
     if let Some(record) = context.record.get().record().cloned() {

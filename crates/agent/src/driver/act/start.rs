@@ -1,4 +1,4 @@
-//! Starts PostgreSQL: as a standby at any time, as a primary only with a fence token (proof of a won record).
+//! Starts PostgreSQL: as a standby at any time, as a primary only with a fence token (proof of a won swap).
 //!
 //! A half-rewound directory is never started, and history files of an unfinished promotion are removed before
 //! a standby starts (P11). A start as primary requires that a fresh read of the record names this life, and
@@ -27,10 +27,10 @@ use crate::driver::context::Context;
 use crate::driver::parameters::ValidationExtent;
 use crate::postmaster::{PostmasterCommand, PostmasterState};
 
-/// A standby that rejects connections for this long counts as started. It may need its leader's WAL before it
-/// accepts any, but is told to follow only after the start, so waiting longer could deadlock (P29).
+/// A standby that rejects connections for this long counts as started. Waiting longer could deadlock: it may
+/// need its leader's WAL to accept connections, but is told to follow only once it has started (P29).
 const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
-/// How long a starting PostgreSQL may go without progress, such as in a library that blocks. Recovery that
+/// How long a starting PostgreSQL may make no progress, for example because a library blocks. Recovery that
 /// makes progress has no time limit, but a stop or a seal preempts it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -62,8 +62,8 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
             )?
         };
         ensure_same_timeline(&ensure_recorded_leader(context, &upstream)?, timeline)?;
-        // Fail if that leader cannot be followed. Without its WAL the server would never become consistent,
-        // and an inconsistent server is never given an upstream later.
+        // Fail if the leader that the directory was rewound to cannot be followed. Without its WAL the server
+        // would never become consistent, and an inconsistent server is never given an upstream later.
         promise_to_follow(context, &upstream)
             .await
             .context("a rewound directory can only start with the leader that it was rewound to")?;

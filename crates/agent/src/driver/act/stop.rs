@@ -82,9 +82,9 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // Make the probe report the stop now, because the standbys seal as soon as their streams end. If this
-    // leader still seemed to be serving, it would read those seals as an attempt to replace it and raise its
-    // epoch, which would restart the switchover.
+    // Make the agent's probe of PostgreSQL report the stop now, because the standbys seal as soon as their
+    // streams end. If this leader still seemed to be serving, it would read those seals as an attempt to
+    // replace it and raise its epoch, which would restart the switchover.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
@@ -197,7 +197,8 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-/// Waits for the shutdown checkpoint in the control file. Only then are the walsenders asked to finish.
+/// Waits for the shutdown checkpoint in the control file. PostgreSQL asks its walsenders to finish only after
+/// that checkpoint.
 async fn wait_for_shutdown_checkpoint(context: &Context) {
     let began = clock::now();
     while !stopped_server::is_primary_shut_down(context).await {

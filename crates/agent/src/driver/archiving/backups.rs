@@ -62,14 +62,14 @@ pub(super) async fn keep_backing_up(
     }
 }
 
-/// The user's backup settings and requests. A change of either starts the next step at once.
+/// The user's backup settings and requests. A change of either ends the wait in `keep_backing_up` at once.
 fn backup_inputs(config: &ClusterConfig) -> (Option<api::Backup>, Vec<BackupRequest>) {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.clone());
     (backup, config.backup_requests.clone())
 }
 
-/// Reports what the repository holds, removes expired backups, and makes the one that is due. Returns the
-/// time until the next step.
+/// Reports what the repository holds, removes expired backups, and makes a new backup if one is due. Returns
+/// the time until the next step.
 async fn run_backup_step(
     context: &Context,
     destination: &Destination,

@@ -1,4 +1,4 @@
-//! Computes which pods belong in the EndpointSlices of `pgwrite` and `pgread`.
+//! Computes which pods belong in the EndpointSlices of the Services `pgwrite` and `pgread`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Decides when the EndpointSlice of `pgread` must be written (K1).
 //!
-//! A set of readers is written once it has been stable for a moment, and again if another client has changed
-//! or deleted the slice. A watch event that may be older than this agent's last write never causes a write.
+//! The readers are the pods that the slice lists. A set of readers is written once it has been stable for a
+//! moment, and again if another client has changed or deleted the slice. A watch event that may be older than
+//! this agent's last write never causes a write.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be stable before it is written. It also covers the lag of the watch.
+/// How long a set of readers must be stable before it is written. After a write, the watch gets the same time
+/// to show it.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -5,7 +5,7 @@ use ha::election::Content;
 use super::{LeaseEvent, LeaseWorld, WorldKind};
 
 impl LeaseWorld {
-    /// Injects one random fault, but only in a `Chaos` world.
+    /// Injects one random fault, but only if this simulation is of the kind `Chaos`.
     pub(super) fn inject_fault(&mut self) {
         let index = self.dice.index(self.nodes.len());
         let leader = self.leaders().first().copied().unwrap_or(index);

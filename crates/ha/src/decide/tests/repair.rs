@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// `pg-2` beside the leader `pg-0`, whose WAL begins at 80, in a term that has lasted for a minute.
+/// The state of the standby `pg-2`. The leader `pg-0` has led for a minute, and its WAL begins at 80.
 struct Lagging {
     view: View,
     memory: Memory,
@@ -81,7 +81,8 @@ fn s6_a_copy_that_an_electorate_counts_on_waits_for_its_leader_first() {
     let decision = lagging.decide();
     assert_eq!(decision.actions, []);
     assert!(decision.because.contains(&Reason::Waiting { what: Awaited::LeaderWithoutMe }), "{decision:?}");
-    // Under `block` the leader may be unable to remove this member, so the wait has a timeout.
+    // With `whenShort: block`, the leader may be unable to remove this member from the electorate, so the
+    // wait has a timeout.
     lagging.memory.cannot_follow_since = Some(NOW.before(lagging.view.settings.shrink_after * 3));
     assert_eq!(lagging.decide().actions, [STOP_FAST]);
 }

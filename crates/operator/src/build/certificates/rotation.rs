@@ -76,7 +76,7 @@ fn listed(names: &BTreeSet<String>) -> String {
     names.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
-/// Advances the rotation by one step. `issuers` selects from a set of authorities the ones that may have
+/// Advances the rotation by one step. Given a set of authorities, `issuers` returns those that may have
 /// signed the certificates in `existing`.
 pub(super) fn rotate(
     cluster: &ValidatedCluster,
@@ -220,7 +220,7 @@ fn trusting_members(authorities: &Authorities) -> String {
 }
 
 /// Returns a message with the deadline for clients to read the bundle, or `None` once it has passed. The
-/// first call starts the period.
+/// first call sets `published_at`, from which the deadline counts.
 fn wait_for_clients(
     cluster: &ValidatedCluster,
     authorities: &mut Authorities,

@@ -26,7 +26,8 @@ pub enum RollOutStep {
 /// Finds a pod that is down and does not have the active template. Such a pod is replaced without waiting for
 /// other members, which is how a cluster recovers after a rollback or a correction of the spec (K12).
 ///
-/// A member that may just be slow, because it is cloning or recovering, is left alone.
+/// A member that may just be slow, because it is cloning or recovering, is left alone. `target` is the hash
+/// of the active template, and `given_up` that of a rolled-back one.
 pub fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
     facts.members.iter().find_map(|(pod, member)| {
         if !outdated(member, target) || member.ready || member.terminating {

@@ -1,4 +1,5 @@
-//! Tests when a former primary can follow a new leader, and what `pg_rewind` needs (P12, P20, P22, P30).
+//! Tests under which conditions a former primary can follow a new leader, and what `pg_rewind` needs (P12,
+//! P20, P22, P30).
 
 use std::sync::Arc;
 use std::time::Duration;

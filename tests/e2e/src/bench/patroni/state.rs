@@ -27,7 +27,8 @@ pub(super) struct PatroniMember {
     status: Value,
 }
 
-/// Identifies the serving member down to its container. A change of any field begins a new term.
+/// The member that holds the leader lock, with its pod and container. A change of any field counts as a
+/// change of leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Serving {
     pub(super) leader: String,

@@ -1,4 +1,5 @@
-//! The archive continues when a cluster is deleted and created again, and after a forced promotion (B1, B7).
+//! Tests that the WAL archive continues when a cluster is deleted and created again, and after a forced
+//! promotion (B1, B7).
 
 use anyhow::{Context, Result, ensure};
 use api::names::{self, labels};

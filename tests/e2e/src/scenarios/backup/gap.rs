@@ -1,4 +1,5 @@
-//! The store is unreachable for ten minutes, in which more WAL is written than the volumes may keep (B5).
+//! The backup store is unreachable for ten minutes, in which more WAL is written than the volumes may keep.
+//! Unarchived WAL is then dropped, which leaves a gap in the archive (B5).
 //!
 //! Fails if WAL piles up without limit, the gap is not reported, or a new leader forgets the gap.
 

@@ -1,8 +1,8 @@
 //! Follows `docs/backup.md`: runs each block of commands unchanged, and applies each block of YAML.
 //!
-//! Only the address of the store, the number of members and the time of the drill differ from the page. This
-//! scenario fails if a command fails or prints nothing, the API lacks a field, or the page has a block that
-//! no step here uses.
+//! Only the address of the store, the number of members and the schedule of the restore drill differ from the
+//! page. This scenario fails if a command fails or prints nothing, the API lacks a field, or the page has a
+//! block that no step here uses.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams};

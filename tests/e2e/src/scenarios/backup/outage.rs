@@ -1,4 +1,5 @@
-//! The store is unreachable during heavy writes, and the leader's volume is lost meanwhile.
+//! The object store for backups is unreachable during heavy writes, and the leader's volume is lost
+//! meanwhile.
 //!
 //! Fails if standbys remove segments before they are archived, or a new leader archives only its own WAL.
 
@@ -18,7 +19,7 @@ const STATEMENTS: usize = 20;
 const ROWS: usize = 10_000;
 const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
 
-/// Checks that the archive contains all writes from the outage afterwards.
+/// Checks that all writes made during the outage reach the archive once the store is back.
 pub(crate) async fn outage(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("backup-outage").await?;
     store::start(world, &namespace).await?;

@@ -15,8 +15,8 @@ enum WriterLogLine {
     Writer { writer: String, mode: String },
 }
 
-/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before it must exist, and rows
-/// attempted after it must not. Returns the number of required rows, and the violations.
+/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before `moment` must exist,
+/// and rows attempted after it must not. Returns the number of required rows, and the violations.
 pub(super) fn compare(log: &str, restored: &BTreeSet<Row>, moment: u64) -> Result<(usize, Vec<String>)> {
     let (mut writer, mut acknowledged, mut wrong) = (None, 0, Vec::new());
     for (number, line) in log.lines().enumerate() {

@@ -16,7 +16,8 @@ use crate::world::E2eWorld;
 
 /// `only-for-tests` in Base64.
 const AZURE_KEY: &str = "b25seS1mb3ItdGVzdHM=";
-/// Creates the container with a shared access signature of the account, and prints that signature.
+/// A script that signs a shared access signature for the Azure account, uses it to create the blob container
+/// `backups`, and prints it.
 const CREATE_CONTAINER: &str = r"
 const grant = {sp: 'rwdlac', ss: 'b', srt: 'sco', se: '2099-01-01T00:00:00Z', sv: '2019-12-12'};
 const signed = ['matriarch', grant.sp, grant.ss, grant.srt, '', grant.se, '', '', grant.sv, ''].join('\n');

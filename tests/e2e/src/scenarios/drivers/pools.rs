@@ -1,4 +1,4 @@
-//! Every driver's connection pool recovers by itself after the primary's pod is deleted under load.
+//! Client libraries' connection pools recover by themselves after the primary's pod is deleted under load.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::world::E2eWorld;
 const POD: &str = "pools";
 /// Timeout for the first write of every pool. Five runtimes start at once on half a CPU.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// The programs give up after three minutes.
+/// Timeout for the end of the programs that use the pools. They give up after three minutes.
 const END_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The pools that the programs in `tests/drivers` write through.

@@ -1,4 +1,5 @@
-//! Runs the programs of `tests/drivers` in a pod that mounts the connection Secret like an application.
+//! Runs the programs of `tests/drivers`, which test PostgreSQL client libraries, in a pod that mounts the
+//! connection Secret like an application.
 
 use std::time::Duration;
 

@@ -78,7 +78,7 @@ impl RestorePlan {
         }
         let last = self.last_segment.as_deref().and_then(|name| size.parse_file_name(name));
         // PostgreSQL treats a segment that it cannot fetch as the end of the WAL, so check that the recovery
-        // got into the last segment. An end at its first byte means that none of it was read.
+        // got into the last segment. If `end` is that segment's first byte, none of the segment was read.
         if let Some((_, last)) = last
             && end.0 <= last * size.bytes()
         {

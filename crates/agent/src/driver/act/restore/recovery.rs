@@ -1,4 +1,4 @@
-//! Replays archived WAL on a copied backup up to the target, and verifies the result.
+//! Replays archived WAL on the restored files of a backup up to the recovery target, and verifies the result.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// PostgreSQL logs this when it has replayed all WAL without finding the target.
 const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target was reached";
-/// A `restore_command` that finds nothing, so that the server uses the files that it has restored before.
+/// A `restore_command` that finds nothing, so that a second replay uses only the WAL that the first fetched.
 const NO_ARCHIVE: &str = "exit 1";
 
 const VERIFICATION_FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
@@ -112,8 +112,8 @@ async fn replay(
         // `on` instead of `always`: replayed WAL is already archived, but the history file of the new
         // timeline must be kept for the new archive.
         "archive_mode=on".to_owned(),
-        // Accept no connections during replay, because `start_errors` has the cause of an exit only for a
-        // server that never accepted any. This also allows lower parameters than the original cluster had.
+        // Accept no connections during replay: `start_errors()` reports why a server exited only if it never
+        // accepted one. It also lets limits such as `max_connections` be lower than in the original cluster.
         "hot_standby=off".to_owned(),
         // Without workers, subscriptions cannot consume the original's changes, and extensions run no jobs.
         "max_worker_processes=0".to_owned(),
