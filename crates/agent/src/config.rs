@@ -122,8 +122,9 @@ pub struct SupervisorConfig {
 }
 
 impl SupervisorConfig {
-    /// Returns how long the agent may take after SIGTERM before the fast stop, and how long the fast stop may
-    /// take before SIGKILL. The sum is below the grace period, after which the kubelet kills the supervisor.
+    /// Returns two delays: from the pod's SIGTERM until the supervisor orders a fast shutdown of PostgreSQL,
+    /// and from then until it sends SIGKILL. Their sum is below the grace period, after which the kubelet
+    /// kills the supervisor.
     pub fn termination_delays(&self) -> (Duration, Duration) {
         let grace = Duration::from_secs(self.grace_seconds);
         let margin = (grace / 2).min(Duration::from_secs(30));

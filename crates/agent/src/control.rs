@@ -18,8 +18,9 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest packet that either side sends or accepts, in bytes.
 pub const MAX_PACKET: usize = 64 * 1024;
 
-/// The command that starts PostgreSQL. Environment variables may not fit into a packet, so the supervisor
-/// derives them from its own ([`postgres::environment::server_environment`]).
+/// The command that starts PostgreSQL. It has no environment variables, because they might not fit into a
+/// packet. The supervisor derives them from its own environment
+/// ([`postgres::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PostmasterCommand {
@@ -63,7 +64,8 @@ pub enum ToSupervisor {
     Heartbeat {
         /// Counts from 1 in each agent process.
         seq: u64,
-        /// When the heartbeat was sent, on the shared boot-time clock. Reading it late cannot make it newer.
+        /// When the heartbeat was sent, on the shared boot-time clock. So a heartbeat that the supervisor
+        /// reads late does not count as fresh.
         at: Instant,
     },
     /// Start PostgreSQL. The answer is `Started` or `Refused`.

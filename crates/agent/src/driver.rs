@@ -188,8 +188,8 @@ impl Driver {
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
         // To rebuild a lost record, the operator asks each member for its newest copy. A swap would outdate
-        // that answer, so it is given only while the record is missing and no swap runs. Once a record exists
-        // again, this call withdraws the answer before any swap starts below.
+        // that copy, so this member answers only while the record is missing and no swap runs. Once a record
+        // exists again, this call withdraws the answer before any swap starts below.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -415,7 +415,8 @@ impl Driver {
     fn keep_token(&mut self, fence: FenceToken) {
         self.log.won(&fence);
         self.memory.won(fence);
-        // A restarted agent needs this time to know when its lease expires, or it must restart PostgreSQL.
+        // In asynchronous mode, the leader holds a lease. Store its start time in the supervisor: a restarted
+        // agent that does not know when the lease expires must restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
             && let Err(error) = self.context.postmaster.keep_lease(from)
         {

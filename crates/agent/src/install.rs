@@ -29,7 +29,8 @@ pub struct Install {
     pub nsswitch: Option<PathBuf>,
 }
 
-/// Allows only files and DNS, because any other source would load an NSS module from PostgreSQL's image.
+/// pgBackRest may look up names only in files and DNS, because any other source would load an NSS module from
+/// PostgreSQL's image.
 const NSSWITCH: &str = "passwd: files\ngroup: files\nhosts: files dns\n";
 
 /// Copies this executable and writes the other files, each atomically.

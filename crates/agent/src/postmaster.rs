@@ -1,7 +1,8 @@
 //! PostgreSQL's processes, as the agent controls them through its supervisor (PID 1).
 //!
-//! This module reports that no process is left only after the supervisor has confirmed it. Heartbeats are
-//! sent only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor` tests both.
+//! This module reports that no process is left only after the supervisor has confirmed it. Heartbeats go to
+//! the supervisor only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor`
+//! tests both.
 
 mod loop_progress;
 mod state;
@@ -181,7 +182,8 @@ impl Postmaster {
         self.send(&ToSupervisor::Finished)
     }
 
-    /// Stores the start of the lease with the supervisor, for a restarted agent ([`ha::Memory::lease_from`]).
+    /// Tells the supervisor when this leader's lease began (asynchronous mode), so that a restarted agent can
+    /// read that time back ([`ha::Memory::lease_from`]).
     pub fn keep_lease(&self, from: Instant) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::LeaseFrom { at: from })
     }

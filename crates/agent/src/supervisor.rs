@@ -73,7 +73,8 @@ struct Supervisor {
     postgres: PostgresProcesses,
     postgres_log: ChildLog,
     mark: Option<ServerMark>,
-    /// The start of the agent's lease, as the agent reported it.
+    /// In asynchronous mode: when the leader's lease began, as the agent last reported. A restarted agent
+    /// gets this value back.
     lease_from: Option<Instant>,
     /// The nonce of the agent's last `Kill`, which the next `AllGone` repeats.
     nonce: u64,

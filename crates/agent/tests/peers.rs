@@ -1,5 +1,5 @@
-//! Tests the peer channel on loopback, with one address per member (127.0.0.x), one shared port, and
-//! certificates of a real authority.
+//! Tests the channel over which members announce their state to each other. Runs on loopback, with one
+//! address per member (127.0.0.x), one shared port, and certificates of a real authority.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic, too")]
 
@@ -295,7 +295,7 @@ async fn questions_need_peer_certificates_on_both_ends() {
     assert!(matches!(nobody, Err(AskError::Connect(_))), "{nobody:?}");
 }
 
-/// The older agent does not know the question, and closes the connection.
+/// An agent of an older version does not know the question, and closes the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asking_a_silent_or_older_agent_fails_in_time() {
     let cluster = PeerCluster::new();
@@ -388,8 +388,8 @@ async fn a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
     runtime.shutdown_background();
 }
 
-/// The bundle grows first, then the certificates change, then the bundle shrinks. Announcements must arrive
-/// after every step (K10).
+/// Members first trust both authorities, then get new certificates, then trust only the new authority.
+/// Announcements must arrive after every step (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn announcements_continue_during_a_certificate_rotation() {
     let cluster = PeerCluster::new();

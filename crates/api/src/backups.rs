@@ -203,7 +203,8 @@ pub struct FailedBackup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupRequest {
-    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders do not repeat it.
+    /// UID of the PostgresBackup. It is stored with the backup, so that later leaders do not make the backup
+    /// again.
     pub uid: String,
     /// Name of the repository.
     pub repository: String,

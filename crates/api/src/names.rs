@@ -109,7 +109,8 @@ pub fn backup_key_secret(cluster: &str) -> String {
     format!("{cluster}-backup-key")
 }
 
-/// The StatefulSet, the Service and the Secret of the cluster's volume repository.
+/// The StatefulSet, the Service and the Secret of the cluster's volume repository, a backup server with its
+/// own volume.
 pub fn repository(cluster: &str) -> String {
     format!("{cluster}-repository")
 }

@@ -30,8 +30,8 @@ pub struct MemberSettings {
     #[serde(default)]
     pub members: BTreeMap<String, MemberPlan>,
     /// Members that will stop soon, temporarily or permanently. They leave the electorate, cannot become the
-    /// leader, and start a switchover if they lead. One that is missing from `members` is being removed
-    /// permanently, so its replication slot may be dropped.
+    /// leader, and start a switchover if they lead. One that is listed here but missing from `members` is
+    /// being removed permanently, so its replication slot may be dropped.
     #[serde(default)]
     pub handover_away: BTreeSet<String>,
     /// Members that should restart PostgreSQL now *if* changed parameters need a restart. The operator lists
@@ -41,8 +41,8 @@ pub struct MemberSettings {
     /// Settings of PostgreSQL, already checked by [`crate::parameters::check_all`].
     #[serde(default)]
     pub postgres: PostgresSettings,
-    /// `spec.storage.size` in bytes. It caps the size that members measure, because a volume that is a plain
-    /// directory reports the size of the whole disk. Older operators do not set it.
+    /// `spec.storage.size` in bytes. It caps the volume size that members measure, because a volume that is a
+    /// plain directory reports the size of the whole disk. Older operators do not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_bytes: Option<u64>,
     /// When a write is acknowledged.

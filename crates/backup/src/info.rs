@@ -137,7 +137,7 @@ const UNREADABLE: u32 = 99;
 impl InfoOutput {
     /// Parses the output, which is a list with one entry because one stanza was requested.
     pub(crate) fn parse(answer: &[u8]) -> Result<Self, serde_json::Error> {
-        // With a wrong key, the message quotes wrongly decrypted bytes, which may not be valid in JSON.
+        // With a wrong encryption key, pgBackRest's error message quotes garbage that may be invalid in JSON.
         let text = String::from_utf8_lossy(answer).replace(char::is_control, " ");
         let stanzas: Vec<Self> = serde_json::from_str(&text)?;
         Ok(stanzas.into_iter().next().unwrap_or_default())

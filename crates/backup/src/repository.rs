@@ -37,7 +37,8 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The order matters: a backup also counts as any kind listed after its own.
+/// How much a backup copies. The order matters: a backup also counts as each later kind, so a full backup
+/// counts as a differential one too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.
@@ -142,7 +143,7 @@ impl PgBackRest {
     /// # Errors
     /// The store refuses the removal, or this is the last full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
-        // Without the second option, the huge retention in the configuration would keep all WAL.
+        // The configuration sets a huge retention, which would keep all WAL. The second option overrides it.
         let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }

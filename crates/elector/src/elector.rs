@@ -87,7 +87,7 @@ impl Elector {
         &self.name
     }
 
-    /// The intervals and timeouts that are derived from the TTL.
+    /// The intervals and timeouts that are derived from the Lease's TTL.
     pub fn times(&self) -> &Times {
         &self.times
     }
@@ -116,7 +116,7 @@ impl Elector {
         self.handle.step_down(to).await
     }
 
-    /// Leaves the election. A leader first ends its term, waits until every [`Lead`] is dropped or the
+    /// Leaves the election. A leader first ends its term, waits until every [`Lead`] is dropped or the term's
     /// deadline has passed, and releases the Lease.
     pub async fn leave(self) {
         let _ = self.stop.send(());

@@ -1,4 +1,5 @@
-//! Leader election over a Lease, for any program: Rust programs use this library, all others the sidecar.
+//! Leader election over a Lease, for any program: Rust programs use this library, and all others run
+//! `matriarch-elector` as a sidecar.
 //!
 //! The state machine of the election is in [`ha::election`]. This library returns a guard, [`Lead`], which
 //! shows whether this process still leads and until when. The Lease is released only after all guards of the

@@ -1,4 +1,4 @@
-//! Decides what one agent does next, from its view and its memory.
+//! Decides what one agent does next, from its view (all that it knows now) and its memory of earlier calls.
 //!
 //! There is no state machine: each call evaluates the whole view again, and a long-running action appears in
 //! the view as [`Postgres::Busy`]. The main branch is whether the record names this member as the leader.
@@ -124,7 +124,7 @@ fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<Strin
 }
 
 /// Decides when the record cannot be read or trusted. No member becomes the leader then, a leader continues
-/// while its peers confirm it, and a standby keeps following (§2).
+/// as long as its peers confirm it, and a standby keeps following (§2).
 fn without_record(
     memory: &mut Memory,
     view: &View,

@@ -22,7 +22,7 @@ pub struct Memory {
     pub(crate) epoch_seen: Option<(Epoch, Instant)>,
     /// The epoch for which a promotion or a start as a primary was ordered, and when.
     pub(crate) acting: Option<(Epoch, Instant)>,
-    /// The epoch for which a start as a primary was ordered, until PostgreSQL answers.
+    /// The epoch for which a start as a primary was ordered. Cleared when PostgreSQL answers.
     pub(crate) starting_primary: Option<Epoch>,
     /// The last start as a primary failed, so PostgreSQL must first run as a standby.
     pub(crate) start_failed: bool,
@@ -43,11 +43,11 @@ pub struct Memory {
     pub(crate) heard_leading: Option<Instant>,
     /// When the leader of the current epoch gave its last sign of life.
     pub(crate) leader_alive_at: Option<Instant>,
-    /// The flush position that the leader announced last, for the lag in asynchronous mode.
+    /// The flush position that the leader announced last. A standby's lag is measured against it.
     pub(crate) leader_flushed: Option<(Epoch, Lsn)>,
     /// The peers' seal reports. A report stays valid if its member dies.
     pub(crate) reports: BTreeMap<MemberId, Reported>,
-    /// Since when this member has had enough seals to win against this epoch.
+    /// Since when this member has had enough seals to replace the leader of this epoch.
     pub(crate) satisfied_since: Option<(Epoch, Instant)>,
     /// Since when this member is sealed for an epoch above the record's.
     pub(crate) sealed_since: Option<(Epoch, Instant)>,
@@ -55,7 +55,7 @@ pub struct Memory {
     pub(crate) down_since: Option<Instant>,
     /// The newest instant at which this leader's authority was confirmed (§5).
     pub(crate) authority_at: Option<Instant>,
-    /// The newest epoch in which `pgwrite` was seen to point here.
+    /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
     pub(crate) published: Option<Epoch>,
     /// The `synchronous_standby_names` in effect, and a flush position that was read after they took effect.
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
@@ -73,30 +73,32 @@ pub struct Memory {
     pub(crate) terminating_since: Option<Instant>,
     /// When an uninitialised record was first seen.
     pub(crate) uninitialised_since: Option<Instant>,
-    /// The repair that this directory needs once PostgreSQL has stopped. It is valid only in the given epoch,
-    /// because it depends on the leader's log.
+    /// The repair that the data directory needs once PostgreSQL has stopped. It is valid only in the given
+    /// epoch, because it depends on the leader's log.
     pub(crate) repair: Option<(Epoch, Repair)>,
     /// Since when this standby has replayed WAL that its leader's log lacks.
     pub(crate) diverged_since: Option<Instant>,
-    /// Since when this copy, although intact, is known to be unable to follow its leader.
+    /// Since when the data directory, although intact, is known to be unable to follow its leader.
     pub(crate) cannot_follow_since: Option<Instant>,
-    /// The number of repairs after which this directory still could not follow.
+    /// The number of repairs after which the data directory still could not follow the leader.
     pub(crate) repair_attempts: u32,
     /// When each rate-limited kind of action was last ordered.
     pub(crate) ordered: BTreeMap<ServerActionKind, Instant>,
     /// Asynchronous mode: the version of the record that this agent wrote last, and when it first sent that
-    /// write. `None` if the agent has written nothing and so does not know how old the lease is.
+    /// write. The leader's lease runs from that time. `None` if the agent has written nothing and so does not
+    /// know how old the lease is.
     pub(crate) lease_from: Option<(Version, Instant)>,
     /// When this member accepted a request for a forced promotion in this epoch.
     pub(crate) forced_since: Option<(Epoch, Instant)>,
-    /// The epoch in which a serving leader was heard, so that a forced promotion stays refused.
+    /// The epoch in which a forced promotion was refused because a serving leader was heard. The refusal
+    /// lasts for that epoch.
     pub(crate) force_refused: Option<Epoch>,
-    /// The version that the last swap was to replace, and the time of the first attempt on that version. The
-    /// first attempt counts, because it may have taken effect without a response.
+    /// The version of the record that the last swap tried to replace, and the time of the first attempt on
+    /// that version. The first attempt counts, because it may have taken effect without a response.
     pub(crate) swapped: Option<(Version, Instant)>,
 }
 
-/// How a directory becomes a copy of the leader's again.
+/// How a data directory becomes a copy of the leader's again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repair {
     /// Run `pg_rewind` back to where the log forked from the leader's.
@@ -114,13 +116,15 @@ pub(crate) struct Reported {
     pub(crate) boot: Boot,
     /// The epoch that the sender led and released: its PostgreSQL is down, and no older life of it can lead.
     pub(crate) released: Option<Epoch>,
-    /// An older life of the sender may still lead, so the seal does not count for the sender's own terms.
+    /// An older life of the sender may still lead, so the seal does not count in the electorates of epochs
+    /// that the sender led.
     pub(crate) older_life: bool,
 }
 
 impl Reported {
     /// Whether the report counts for the electorates of the recorded leader's term. It must come from the
-    /// recorded life, or from a later life that knows that the older ones have ended (§2).
+    /// leader's life that the record names, or from a later life of that member that knows that the older
+    /// ones have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -146,8 +150,8 @@ impl Memory {
     }
 
     /// Restores the lease time that the previous agent saved ([`Self::lease_from`]), for an agent that starts
-    /// beside a running PostgreSQL. Without it, a leader in asynchronous mode would have no authority and
-    /// would stop before it could renew its lease.
+    /// beside a running PostgreSQL. Without that time, a leader in asynchronous mode would have no valid
+    /// lease and would stop before it could renew its lease.
     #[must_use]
     pub fn resumed(self, lease_from: Option<Instant>) -> Self {
         Self { lease_from: lease_from.map(|at| (Version(String::new()), at)), ..self }
@@ -156,7 +160,8 @@ impl Memory {
     /// The driver calls this when a swap of this process is confirmed ([`crate::Swap::won`]), before the next
     /// `decide`. A newer token replaces an older one.
     pub fn won(&mut self, token: FenceToken) {
-        // The driver hands a token back if its action could not begin. That must not extend the lease.
+        // The driver passes the same token again if the token's action could not begin. That second call must
+        // not extend the lease.
         if self.rules.hold(Rule::DeadlineBeforeRequest)
             && self.lease_from.as_ref().is_none_or(|(known, _)| known != token.version())
             && let Some((_, at)) = self.swapped.take()

@@ -1,4 +1,5 @@
-//! Builds a member's announcement and seal report from its view.
+//! Builds a member's announcement, the status message that it sends to its peers, from its `View`. The
+//! announcement includes the seal report: the member's seal and the end of its log.
 
 use crate::announcement::{Announcement, Condition, Echo, SealReport};
 use crate::decision::Decision;
@@ -21,7 +22,7 @@ pub fn seal_report(view: &View) -> Option<SealReport> {
     Some(SealReport { sealed_below: promise.sealed_below, position })
 }
 
-/// Whether an older life of this member that led with this volume may still run somewhere (§2).
+/// Whether an earlier life of this member was the leader on this volume and may still be running (§2).
 pub fn older_life_may_lead(view: &View) -> bool {
     view.promise.led.as_ref().is_some_and(|led| {
         let excluded = view.holds_volume_lock && (led.node == view.node || led.stopped);

@@ -29,8 +29,8 @@ pub enum WhenShort {
 
 /// A forced promotion that a human asked for, although acknowledged commits may be lost.
 ///
-/// The request names the epoch that the human saw, so that it is used at most once. Every promotion raises
-/// the epoch, and so does a serving leader that reads the request.
+/// The request names the epoch that the human saw, so that it is used at most once. The request expires when
+/// the epoch is raised: by any promotion, or by a serving leader that reads the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forced {
@@ -51,7 +51,8 @@ pub struct Settings {
     pub max_lag_bytes: u64,
     /// How long the leader may be silent before a standby suspects it.
     pub detection: Duration,
-    /// How long a leader runs without confirmations or a read of the record before it stops itself.
+    /// How long a leader runs before it stops itself, if it can neither read the record nor get confirmations
+    /// from its peers.
     pub fence: Duration,
     /// How long a standby may fail to keep up before it is removed from the electorate.
     pub shrink_after: Duration,

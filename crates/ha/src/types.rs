@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The lowest epoch that an election against this one can begin.
+    /// The lowest epoch that the next leader can have.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -78,9 +78,9 @@ impl<'de> Deserialize<'de> for Lsn {
 /// How far a log reaches. Ordered by timeline, then by LSN (§4 step 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The timeline of the last record.
+    /// The timeline of the last WAL record.
     pub timeline: Timeline,
-    /// The end of the last valid record.
+    /// The end of the last valid WAL record.
     pub lsn: Lsn,
 }
 
@@ -160,8 +160,8 @@ pub struct MemberId {
 }
 
 impl MemberId {
-    /// The member's `application_name` and slot name: `m_` and 16 hexadecimal digits, which neither case
-    /// folding nor truncation can confuse (§2).
+    /// The member's `application_name` and slot name: `m_` and 16 hexadecimal digits, so that case folding or
+    /// truncation never makes two names equal (§2).
     pub fn application_name(&self) -> String {
         application_name(self.incarnation)
     }

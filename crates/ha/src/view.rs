@@ -64,7 +64,7 @@ pub struct Stopped {
     pub end: Option<Position>,
 }
 
-/// A server in recovery whose log is known.
+/// A server in recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Standby {
@@ -82,7 +82,7 @@ pub struct Standby {
     /// The end of the local log, found by reading the WAL files while the server is not streaming (§4 step
     /// 3). `None` until then.
     pub end: Option<Position>,
-    /// The gate is closed just before the promotion (§4 step 6).
+    /// A standby closes its gate just before its promotion (§4 step 6).
     #[serde(default)]
     pub gate: Gate,
     /// The server accepts connections. A standby may reject them while a transaction with many savepoints is
@@ -119,6 +119,7 @@ pub enum Gate {
 #[serde(rename_all = "camelCase", tag = "names")]
 pub enum Names {
     Unknown,
+    /// The setting names a standby that does not exist, so every commit waits.
     Placeholder,
     /// The setting is empty: the leader commits alone.
     Alone,
@@ -203,7 +204,7 @@ pub struct Peer {
     pub refused: bool,
 }
 
-/// Where the write route points.
+/// Where the write route (the Service `pgwrite`) points.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", tag = "route")]
 pub enum Route {

@@ -9,8 +9,8 @@ use kube::api::ListParams;
 use crate::call::{CallError, Calls};
 
 impl Calls {
-    /// Returns the last time and the text of each warning with one of these reasons about the object with
-    /// this UID, newest first.
+    /// Returns the warnings about the object `uid` that have one of the `reasons`, newest first. Each is the
+    /// time of its last occurrence and its text.
     pub async fn warnings_about(
         &self,
         namespace: &str,

@@ -1,9 +1,10 @@
-//! Watches one object by name, or objects by labels, and tracks how old the known state is (K17).
+//! Watches one object by name, or objects by labels, and reports when the known state may be out of date
+//! (K17).
 //!
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
 //! one watch for each object. A watch is silent both when nothing changes and when the network is down. To
-//! tell the two apart, the client asks the API server to end each watch after `period`, and records the time
-//! of the last contact.
+//! tell the two apart, the client asks the API server to end each watch after `period`, and reports a longer
+//! silence as a problem.
 //!
 //! Only a complete list or a deletion event makes an object `Missing`, never an error or the end of a watch.
 

@@ -1,4 +1,4 @@
-//! Prints for `cargo xtask rights` the rules of the members' Role in a cluster `pg` with backups.
+//! Prints the rules of the members' Role in a cluster `pg` with backups. `cargo xtask rights` reads them.
 
 use anyhow::Context as _;
 use operator::{

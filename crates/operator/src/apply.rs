@@ -1,4 +1,5 @@
-//! Step 4: writes the desired state, in an order that is safe to interrupt after any write.
+//! Step 4 of a reconciliation: writes the desired state, in an order that is safe to interrupt after any
+//! write.
 //!
 //! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
 //! The record (on the Lease) must exist before the first volume, because volumes without a record look as if
@@ -69,8 +70,9 @@ pub struct Changes {
     pub deleted_pod: Option<(String, String)>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
-    /// The first error from applying the volume repository or growing a claim. Such an error does not end
-    /// this step, because it must not keep the operator from managing the members.
+    /// The first error from applying the volume repository (a backup server with its own volume) or growing a
+    /// claim. Such an error does not stop the remaining writes, because it must not keep the operator from
+    /// managing the members.
     storage_error: Option<ApplyError>,
 }
 
@@ -284,7 +286,8 @@ async fn delete_pod(
     Ok(is_deleted.then(|| (deletion.pod.clone(), deletion.why.clone())))
 }
 
-/// Empties each EndpointSlice whose pod is gone or has a new address, unless the slice has changed (K3).
+/// Empties each EndpointSlice whose pod is gone or has a new address (K3). A slice that has changed since it
+/// was read is left alone.
 async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result<(), CallError> {
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for route in routes::routes_of_resource(&observed.cluster).iter().flatten() {

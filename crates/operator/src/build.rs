@@ -1,4 +1,5 @@
-//! Step 3: decides the members' next step and builds all desired objects. Makes no API calls.
+//! Step 3 of a reconciliation: decides what happens next to the members, and builds all desired objects.
+//! Makes no API calls.
 //!
 //! There is one file for each kind of object. Builders create objects from scratch instead of editing what
 //! the API server returned. Fields that the operator does not manage stay `None`, because server-side apply
@@ -55,13 +56,15 @@ pub struct DesiredMembers {
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
     pub stateful_set: StatefulSet,
-    /// The ConfigMap with the remembered pod templates and the operator's choices.
+    /// The ConfigMap that stores earlier pod templates, and the values that the operator chose for omitted
+    /// fields of the spec.
     pub templates: ConfigMap,
     pub settings: MemberSettings,
 }
 
 impl DesiredCluster {
-    /// Falls back to the last good pod template, if there is one and the new template is refused.
+    /// If the new pod template is refused, falls back to the last one with which all members were ready, if
+    /// there is one.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)

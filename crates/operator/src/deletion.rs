@@ -1,10 +1,10 @@
 //! Deletes a cluster's objects in a safe order, while a finalizer keeps the PostgresCluster (K15).
 //!
 //! Pods stop first, because they still need the Role, the Secrets and the record. With
-//! `deletionPolicy: Delete`, the volume claims are deleted next, then the record and the Secrets of the
-//! passwords and the authority. With `Retain` these stay, and a new cluster of the same name adopts them. The
-//! backup key and backup volume always stay. Kubernetes deletes all other objects, because the
-//! PostgresCluster owns them.
+//! `deletionPolicy: Delete`, the volume claims are deleted next, then the record and the Secrets with the
+//! passwords and the certificate authority. With `Retain` these stay, and a new cluster of the same name
+//! adopts them. The backup key and backup volume always stay. Kubernetes deletes all other objects, because
+//! the PostgresCluster owns them.
 
 use api::{
     DeletionPolicy, PostgresCluster,

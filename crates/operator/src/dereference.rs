@@ -1,4 +1,4 @@
-//! Step 1: reads everything that a decision needs, fresh from the API server, and changes nothing.
+//! Step 1 of a reconciliation: reads all that a decision needs from the API server, and changes nothing.
 //!
 //! EndpointSlices are read *before* pods. Any pod in a slice existed before the slice was written, so if the
 //! later pod list lacks it, the pod is really gone (K3).
@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. Unless `allow_host_access` is set, this discards a remembered pod template
-/// that has more access to the node than the running members.
+/// Reads the objects of a cluster. Unless `allow_host_access` is set, this ignores the pod template that is
+/// stored for rollbacks if it gives more access to the node than the running members have.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,
@@ -192,8 +192,8 @@ async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup>
     seen
 }
 
-/// Older `FailedCreate` warnings count as resolved. The limit is generous because Kubernetes soon repeats the
-/// warning only every five minutes, although it retries every minute.
+/// A `FailedCreate` warning older than this counts as resolved. The limit is generous: Kubernetes retries
+/// every minute, but after the first few failures it repeats the warning only every five minutes.
 const MAX_FAILED_CREATE_AGE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Reads the warning Events that say why pods are not created or do not start. A cluster whose pods all run

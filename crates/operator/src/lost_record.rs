@@ -28,7 +28,7 @@ pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inquiry {
-    /// Members with a volume. All must answer.
+    /// The members that the spec asks for and that have a volume. All must answer.
     pub members: BTreeSet<MemberName>,
     /// Former members whose volumes still exist. They need not answer if [`ha::lost_record`] allows it.
     pub former: BTreeSet<MemberName>,

@@ -1,8 +1,8 @@
-//! Step 5: reports the outcome in the cluster's status and in Events.
+//! Step 5 of a reconciliation: reports the outcome in the cluster's status and in Events.
 //!
 //! The status is computed from what was observed, never from what was intended. The operator writes phase,
-//! counts, electorates, pinned choices and conditions. The leading agent writes `master`, `epoch`,
-//! `timeline`, `members` and `lastFailover` (K19).
+//! counts, electorates, `pinned` (the defaults that it chose) and conditions. The leading agent writes
+//! `master`, `epoch`, `timeline`, `members` and `lastFailover` (K19).
 
 use api::{
     Phase, PostgresCluster, PostgresClusterStatus,

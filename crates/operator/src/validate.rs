@@ -1,4 +1,5 @@
-//! Step 2: accepts or refuses the spec, and chooses values for omitted fields. Makes no API calls.
+//! Step 2 of a reconciliation: accepts or refuses the spec, and chooses values for omitted fields. Makes no
+//! API calls.
 //!
 //! This step checks what the CRD schema cannot, such as parameters, `pg_hba.conf` lines and the pod template.
 //! A refused spec leaves the running cluster unchanged. The installed CRD may be older than this operator, so
@@ -171,7 +172,8 @@ fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads the annotation that forces a promotion. It must be complete, because the promotion loses data.
+/// Reads the annotation that forces a promotion. All its fields are required, because the promotion loses
+/// data.
 fn parse_forced_promotion(cluster: &PostgresCluster) -> Result<Option<ForcedPromotion>, SpecRefusal> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! Decides the next step when a new authority replaces an old one (K10).
+//! Decides the next step when a new certificate authority replaces an old one (K10).
 //!
 //! Members see a changed Secret late, and each at a different time. So the operator publishes the new
 //! authority beside the old one and waits until *every* member trusts both. Only then does the new authority

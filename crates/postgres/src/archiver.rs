@@ -72,8 +72,8 @@ pub async fn suspend(
     }
 }
 
-/// Removes the `.done` files of archived segments. No server may be running. PostgreSQL then runs
-/// `archive_command` for these segments again before it removes them.
+/// Removes the `.done` files of archived segments, so that PostgreSQL archives these segments again before it
+/// removes them. No server may be running.
 pub fn remove_archived_marks(data: &Path) -> Result<(), DurableError> {
     let status = data.join("pg_wal/archive_status");
     let failed = DurableError::at("list", &status);

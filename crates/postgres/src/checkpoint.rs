@@ -22,7 +22,8 @@ pub enum CheckpointError {
     Stalled(#[from] Stalled),
 }
 
-/// Writes a checkpoint. Fails if `sample` shows no progress; the checkpoint may still complete later.
+/// Writes a checkpoint. `sample` is called repeatedly to measure progress. Fails if progress stops, although
+/// the checkpoint may still complete later.
 pub async fn checkpoint(layout: &Layout, sample: impl FnMut() -> Sample) -> Result<(), CheckpointError> {
     let options = SessionOptions { statement_timeout: Duration::ZERO, ..SessionOptions::default() };
     let session = Session::open_with(layout, CONNECT_TIMEOUT, options).await?.with_timeout(Duration::MAX);

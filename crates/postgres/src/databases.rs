@@ -60,7 +60,7 @@ pub struct RoleSpec {
 #[derive(Debug, Clone)]
 pub struct PasswordSpec {
     pub verifier: Verifier,
-    /// Whether the operator generated it. An existing role then keeps the password that it has.
+    /// Whether the operator generated the password. If so, an adopted role keeps a password that a user set.
     pub generated: bool,
 }
 
@@ -142,7 +142,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     let same =
         recorded.as_ref().filter(|recorded| recorded.oid == existing.as_ref().map(|existing| existing.oid));
     let groups = same.map(|recorded| recorded.member_of.clone()).unwrap_or_default();
-    // Apply only what has changed in the resource since the last call, to keep users' changes by SQL.
+    // Apply only what has changed in the resource since the last call, to keep what users changed by SQL.
     let (change_login, change_password) = match (&existing, recorded) {
         (None, Some(_)) => {
             return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
@@ -213,8 +213,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 /// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. If a crash comes
 /// before the OID is recorded, the database is recognized by its intended owner.
 ///
-/// Returns true if the registry has grants or extension attempts for the database. The caller must then run
-/// [`ensure_contents`], even if the resource asks for no contents.
+/// Returns true if the registry lists grants in the database, or attempts to create an extension there. The
+/// caller must then run [`ensure_contents`], even if the resource asks for no contents.
 pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Result<bool, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
@@ -228,7 +228,8 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Grants also cover the owner's future tables. Revoking them needs that owner, even after a change.
+    // Grants also cover tables that the owner creates later. Revoking these grants must name the same owner,
+    // so the registry keeps that name even if the database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())

@@ -1,7 +1,7 @@
 //! Parses the lines of PostgreSQL's log, so that the agent can forward them to its own log.
 //!
-//! A statement cannot forge a line, because users control no field of the prefix, and PostgreSQL indents
-//! continuation lines with a tab. Tested by `tests/servers/settings.rs`, too.
+//! The text of an SQL statement cannot forge a log line, because users control no field of the prefix, and
+//! PostgreSQL indents continuation lines with a tab. Tested by `tests/servers/settings.rs`, too.
 
 /// `log_line_prefix`: time, process id, line of the session, backend type and SQLSTATE, each followed by `|`.
 pub const LINE_PREFIX: &str = "pg|%n|%p|%l|%b|%e|";

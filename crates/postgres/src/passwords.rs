@@ -4,9 +4,9 @@
 //! password differs, a user has changed it by SQL, and it is kept.
 //!
 //! A verifier of the last applied password is stored in the database, so that it survives a failover. It is
-//! the password of a marker role that cannot log in, where only superusers can read it. One transaction
-//! updates both the account and its marker role. No statement may contain a cleartext password. Tested by
-//! `tests/servers/passwords.rs`.
+//! stored as the password of a *marker role*, an extra role that cannot log in, so only superusers can read
+//! it. One transaction updates both the account and its marker role. No statement may contain a cleartext
+//! password. Tested by `tests/servers/passwords.rs`.
 
 use std::fmt;
 
@@ -105,7 +105,7 @@ impl StoredPassword {
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;
-        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt names the cluster.
+        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt tells which.
         let of_this = |kept: &Verifier| kept.salt().starts_with(&system_identifier.to_be_bytes());
         Ok(Self {
             role_exists: column(WHAT, &row, 1)?,

@@ -101,8 +101,8 @@ impl PgProgram {
         self.run_unless_stalled(|_| Sample::fixed(timeout), line).await
     }
 
-    /// As [`PgProgram::run`], but for work of any duration. Kills the program when `sample`, which receives
-    /// the process id, shows that it has stalled.
+    /// As [`PgProgram::run`], but for work of any duration. `sample` receives the process id and measures the
+    /// program's progress. The program is killed when it stalls.
     pub async fn run_unless_stalled(
         &self,
         sample: impl FnMut(i32) -> Sample,

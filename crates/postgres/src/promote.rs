@@ -16,7 +16,7 @@ use crate::stall::{Sample, Stalled, poll_interval, run_unless_stalled};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promoted {
     pub timeline: Timeline,
-    /// A position at or after the end of the timeline's first record. The gate opens when a quorum has
+    /// A position at or after the end of the timeline's first WAL record. The gate opens when a quorum has
     /// flushed it (I13).
     pub first_record: Lsn,
     /// The result of [`fence_xid`]. All visible transactions of earlier epochs have lower ids (§4 step 8).
@@ -116,8 +116,8 @@ pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
     lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
 }
 
-/// Writes and flushes the first record after a start as primary, and returns a position at or after its end
-/// (I13). PostgreSQL itself writes none when it starts after a clean stop.
+/// Writes and flushes the first WAL record after a start as primary, and returns a position at or after its
+/// end (I13). PostgreSQL itself writes no WAL record when it starts after a clean stop.
 pub async fn write_first_record(session: &Session) -> Result<Lsn, SqlError> {
     let write = "SELECT pg_logical_emit_message(true, 'matriarch', 'start')::text";
     session.value::<String>("write the first record", write, &[]).await?;

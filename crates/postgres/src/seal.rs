@@ -65,7 +65,7 @@ pub enum SealError {
 }
 
 /// Stops the stream: writes an empty `primary_conninfo`, reloads, and ends the walreceiver. Repeats this
-/// until the proof in the documentation of this module is complete.
+/// until both conditions in the documentation of this module hold.
 ///
 /// Any upstream in `settings` is ignored. The call can be repeated.
 pub async fn stop_receiving(

@@ -28,7 +28,7 @@ pub async fn refuse(layout: &Layout) -> Result<(), DurableError> {
     .await
 }
 
-/// Allows tablespaces, for a standby or a rewind, which must follow the leader.
+/// Makes `pg_tblspc` writable, because a standby, a rewind or crash recovery may have to create links in it.
 pub(crate) fn allow_below(data: &Path) -> Result<(), DurableError> {
     set_mode(&data.join("pg_tblspc"), 0o700)
 }

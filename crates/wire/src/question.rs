@@ -1,4 +1,5 @@
-//! The question that a client may send on the peer channel instead of announcements, and its answer.
+//! A question to an agent, and its answer. A client sends it on the peer channel, which otherwise carries the
+//! members' announcements of their state.
 //!
 //! An agent that does not know a question closes the connection. So a new kind of answer needs a new
 //! question, and the form of an existing answer never changes.

@@ -1,5 +1,5 @@
-//! Checks the questions and answers of released versions, because during an upgrade the operator asks agents
-//! of another version.
+//! Checks that this version can read the messages of released versions, because during an upgrade the
+//! operator queries agents of another version.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

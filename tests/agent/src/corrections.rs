@@ -2,8 +2,8 @@
 //! editing the settings corrects it while the cluster has no data.
 //!
 //! Each case is a cluster whose settings are wrong from the start. The test fails if an error appears only in
-//! the log, if the epoch grows with every attempt, if a data directory keeps the first settings, or if a
-//! member cannot be cloned after its own attempt to initialize.
+//! the log, if the epoch grows with every attempt, if a data directory keeps the wrong settings, or if a
+//! member that has tried to initialize the cluster cannot become a standby afterwards.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -117,7 +117,8 @@ fn cases() -> Vec<Case> {
         Case {
             name: "SQL for a new cluster that does not end on one member",
             files: [
-                // Only `pg-0` has an address that ends in `.1`. It must give up and follow its peer.
+                // The SQL hangs only on `pg-0`, whose address ends in `.1`. That member must give up and
+                // follow its peer.
                 Some(json!({"a": "SELECT pg_sleep(3600) WHERE current_setting('listen_addresses') LIKE '%.1';"})),
                 None,
             ],

@@ -1,4 +1,5 @@
-//! The scenarios in which an agent is killed, and their final states. Each cluster runs them in this order.
+//! The scenarios in which an agent is killed, and their final states. Each cluster runs the scenarios in the
+//! order of `CrashScenario::ALL`.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
@@ -24,7 +25,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the state must stay unchanged before a scenario without a kill counts as finished.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// How long the test waits in the final state for a late step, such as maintenance, at which to kill.
+/// The agent is killed after a chosen step, such as a write to a file. If the cluster reaches its final state
+/// first, the test waits this long for the step, because some come late (maintenance, for example).
 const LATE_STEP_WAIT: Duration = Duration::from_secs(6);
 /// The settings for scenarios in which the primary does not come back.
 const FAST_FAILOVER: TestSettings<'static> =
@@ -106,8 +108,8 @@ impl CrashScenario {
     }
 
     /// Runs the scenario and kills the agent after `kill_after`, one of its externally visible steps. The
-    /// scenario must end in the state `wanted`. Without `wanted`, this is the reference run, which only has
-    /// to reach the expected roles.
+    /// scenario must end in the state `wanted`. If `wanted` is `None`, this is the reference run: it only has
+    /// to reach the expected roles, and its final state is `wanted` for the other runs.
     pub(crate) async fn run(
         self,
         cluster: &TestCluster,
@@ -281,7 +283,7 @@ async fn make_standby_reject_connections(cluster: &TestCluster) -> anyhow::Resul
     Ok(open)
 }
 
-/// Keeps a state with the wrong roles from becoming the reference for the other clusters.
+/// Checks the final state of the reference run, so that the other runs are never compared with wrong roles.
 fn has_expected_roles(state: &Value, leader: &str, standby: Option<&str>) -> bool {
     let standbys: Vec<&str> = standby.into_iter().collect();
     let acks = standbys.len();
@@ -375,7 +377,7 @@ pub(crate) async fn advance_restartpoint(
     Ok(())
 }
 
-/// Makes the primary `pg-0` write WAL that no standby receives. Its walsender stays paused until it dies.
+/// Makes the primary `pg-0` write WAL that no standby receives. Pauses its walsender and never resumes it.
 async fn diverge(cluster: &TestCluster) -> anyhow::Result<()> {
     let session = Session::open(&cluster.member("pg-0").layout, STATEMENT_TIMEOUT).await?;
     let rows = session.rows("find the walsender", "SELECT pid FROM pg_stat_replication", &[]).await?;

@@ -1,7 +1,7 @@
 //! Tests that a password changed by SQL survives a failover, and that a new leader applies a changed Secret.
 //!
 //! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no
-//! leader is never applied, or if the status does not report a differing password.
+//! leader is never applied, or if the status does not report a password that differs from its Secret.
 
 use std::time::Duration;
 

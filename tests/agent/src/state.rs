@@ -145,7 +145,7 @@ async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: O
     })
 }
 
-/// The files on the volume. An interrupted step must not leave any behind.
+/// The files on the volume. A step that was interrupted by killing the agent must leave no extra files.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();

@@ -1,4 +1,6 @@
-//! Runs all clusters of the crash tests, and prints the results.
+//! Runs the agent's crash tests and its other tests on local clusters, and prints the results. A crash test
+//! runs a scenario and kills the agent after one of its steps. A step is an action with an outside effect,
+//! such as writing a file.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -242,7 +244,7 @@ async fn run_reference(binaries: &Binaries, references: &ReferenceRuns, verbose:
     replays(&cluster)
 }
 
-/// Whether the simulator, given the same views, makes the same decisions as the agents did.
+/// Whether the simulator, given the same inputs, makes the same decisions as the agents did.
 fn replays(cluster: &TestCluster) -> bool {
     cluster.members.iter().all(|member| match member.replay() {
         Ok(same) => {
@@ -256,9 +258,9 @@ fn replays(cluster: &TestCluster) -> bool {
     })
 }
 
-/// Runs a cluster whose agent is killed once in each scenario, after step `number`. With `spread`, `number`
-/// counts only among that many evenly spaced steps. Returns how many scenarios succeeded, how many failed,
-/// and in how many the step never occurred.
+/// Runs a cluster whose agent is killed once in each scenario, after step `number`. With `spread`, that many
+/// evenly spaced steps are picked, and `number` selects one of them. Returns how many scenarios succeeded,
+/// how many failed, and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,

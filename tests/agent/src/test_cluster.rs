@@ -85,7 +85,7 @@ impl TestCluster {
         state::record(self.api.get("leases", &names::lease(CLUSTER))?)
     }
 
-    /// Returns the record if it [`has_roles`], and an error otherwise.
+    /// Returns the record if it names this leader and standby (see [`has_roles`]), and an error otherwise.
     pub(crate) fn record_with_roles(&self, leader: &str, standby: Option<&str>) -> Result<Record, String> {
         match self.record() {
             Some(record) if has_roles(&record, leader, standby) => Ok(record),

@@ -1,4 +1,5 @@
-//! A client that keeps inserting rows through `pgwrite`, and remembers which inserts were acknowledged.
+//! A client that keeps inserting rows through the Service `pgwrite`, and remembers which inserts were
+//! acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Decides the outcome of a failed attempt: *error* if the write provably did not commit, otherwise
+//! Decides the outcome of a failed write attempt: *error* if the write provably did not commit, otherwise
 //! *unknown*.
 //!
 //! - A response of severity ERROR to an autocommitted statement proves that it was rolled back.

@@ -1,4 +1,5 @@
-//! Fixed sequences of operations that check each fact about PostgreSQL that the model relies on.
+//! Fixed sequences of operations that compare the simulator's model of PostgreSQL with real servers, for each
+//! fact that the model relies on.
 //!
 //! Random sequences may miss simple cases, so the fixed ones always run, on every major version. Unlike in a
 //! random sequence, an operation runs even if `Model::allows` rejects it. The tests in this file show that
@@ -160,7 +161,8 @@ fn ahead_of_the_fork() -> Vec<Operation> {
     ]
 }
 
-/// The first difference between this plan's wrong model and the correct one, and the operation behind it.
+/// Runs the plan on the correct model and on a model with the error `plan.misreading`. Returns the first
+/// difference, and the operation that caused it.
 pub fn first_difference(plan: &OperationPlan) -> Option<String> {
     let (mut right, mut wrong) = (OperationPlan { misreading: None, ..plan.clone() }.model(), plan.model());
     plan.operations.iter().find_map(|operation| {

@@ -8,7 +8,8 @@
 //! - each standby's upstream, and how many rows the standby has confirmed as flushed.
 //!
 //! The model gives the settled state at once. Real servers get a generous timeout to reach it, so that a slow
-//! machine does not fail the test. A plan that shows a difference is shrunk to the operations that cause it.
+//! machine does not fail the test. A sequence that shows a difference is shrunk to the operations that cause
+//! it.
 //!
 //! `cargo xtask differential --seed N` shows one sequence, and `--sequences 500` is a long run. A difference
 //! means that the model must be corrected (`docs/decisions/0009-where-the-model-differed.md`).

@@ -1,4 +1,5 @@
-//! The operations of a plan, and their effect on the model.
+//! The operations that the test applies both to real servers and to the simulator's model of PostgreSQL, and
+//! their effect on the model.
 //!
 //! [`Model::allows`] and [`Model::is_sound`] exclude cases that no agent causes and that PostgreSQL leaves
 //! undefined: streaming between servers whose WAL differs on the same timeline (I11), starting a standby that
@@ -226,8 +227,8 @@ impl Model {
             Operation::Clone { m, from } => m != from && is(*m, Doing::Down) && is(*from, Doing::Primary),
             Operation::Pause { m } => is(*m, Doing::Standby) && !servers.is_paused(*m),
             Operation::Resume { m } => is(*m, Doing::Standby) && servers.is_paused(*m),
-            // Only fixed sequences suspend the checkpointer, because a random operation that needs a
-            // checkpoint would hang.
+            // Only hand-written sequences suspend the checkpointer. In a random sequence, a later operation
+            // that needs a checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
             // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. Do not
             // freeze a paused standby, because it would not reconnect.
@@ -317,9 +318,10 @@ impl Model {
 
     /// Returns the expected state of server `m`, given the rows that were `read` from the real one.
     ///
-    /// A commit may stay invisible on a standby if it was waiting for standbys during the checkpoint from
-    /// which that standby started. The checkpoint's list of running transactions ends before the commit, so
-    /// the row appears only after another transaction has ended. Such a row is therefore optional.
+    /// A standby starts from a checkpoint. A commit that was waiting for standbys during that checkpoint may
+    /// stay invisible on the standby: the checkpoint's list of running transactions ends before the commit,
+    /// so the row appears only after another transaction has ended. Such a row may therefore be missing from
+    /// `read`.
     pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);

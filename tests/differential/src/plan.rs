@@ -1,4 +1,6 @@
-//! Generates random sequences of allowed operations, and filters shortened ones for shrinking.
+//! Generates plans: random sequences of operations that are applied both to real PostgreSQL servers and to
+//! the simulator's model of them. When a failing plan is shortened, the operations that the model no longer
+//! allows are removed too.
 //!
 //! Commits, waits and broken streams are the most likely operations. A seed always gives the same plan.
 
@@ -54,7 +56,8 @@ impl OperationPlan {
         plan
     }
 
-    /// Appends the operation and applies it to `model`, unless it is not allowed or makes the model unsound.
+    /// Appends the operation and applies it to `model`, unless it is not allowed or would let a standby
+    /// stream from a primary whose WAL differs on the same timeline.
     fn push_if_allowed(&mut self, model: &mut Model, operation: Operation) -> bool {
         if !model.allows(&operation) {
             return false;

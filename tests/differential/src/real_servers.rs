@@ -1,7 +1,8 @@
-//! Runs real PostgreSQL servers and applies the operations of a plan to them.
+//! Runs real PostgreSQL servers and applies a plan (a random sequence of operations) to them, so that they
+//! can be compared with the simulator's model of PostgreSQL.
 //!
-//! An operation returns once PostgreSQL has certainly received it, and `observation` sees its effect later.
-//! The test must not treat the servers more gently than an agent would.
+//! An operation returns once PostgreSQL has certainly received it, and the module `observation` sees its
+//! effect later. The test must not treat the servers more gently than an agent would.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,10 +24,10 @@ pub struct RealServers {
     pub(crate) servers: Vec<RealServer>,
     pub(crate) clients: BTreeMap<u32, TransactionClient>,
     pub(crate) incarnations: Vec<Incarnation>,
-    /// Indexed as `relays[standby][upstream]`.
+    /// Standbys stream through these TCP relays, so that a link can be cut: `relays[standby][upstream]`.
     relays: Vec<Vec<Relay>>,
     cut: Vec<(usize, usize)>,
-    /// For each server, whether it was started as a primary or promoted. Only relays to primaries are open.
+    /// For each server, whether it was started as a primary or promoted.
     primaries: Vec<bool>,
 }
 

@@ -1,9 +1,10 @@
 //! Measures for each fault how long clients cannot write when the primary fails, and reports percentiles.
 //!
-//! A repetition fails if the epoch did not change as expected, the cluster did not recover fully by itself,
-//! or acknowledged rows were lost. The failure is recorded, and the series continues. Each repetition is
-//! appended to a file as one line of JSON. Repetitions in the file are not measured again, so a long series
-//! can be run in parts. The report and its pictures are made from that file alone.
+//! Each fault is injected several times. Such a repetition fails if the epoch did not change as expected, the
+//! cluster did not recover fully by itself, or acknowledged rows were lost. The failure is recorded, and the
+//! benchmark continues. Each repetition is appended to a file as one line of JSON. Repetitions in the file
+//! are not measured again, so a long benchmark can be run in parts. The report and its pictures are made from
+//! that file alone.
 
 mod isolated;
 mod line;
@@ -50,8 +51,8 @@ pub(crate) struct Arguments {
     /// `--settings '{"spec":{"image":"rig.test/pg-clock:17"}}'`.
     #[arg(long, value_delimiter = ',', value_enum)]
     faults: Vec<Fault>,
-    /// A second fault for the current leader. It is injected once the first fault has caused a new term, or
-    /// after one second if no new term is expected.
+    /// A second fault for the current leader. It is injected once the first fault has caused a new epoch, or
+    /// after one second if no new epoch is expected.
     #[arg(long, value_enum)]
     then: Option<Fault>,
     /// The number of repetitions of each fault, including those that are already in the file.

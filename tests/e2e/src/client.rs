@@ -1,4 +1,7 @@
 //! Runs the test client in a pod, and reads its results.
+//!
+//! The client's writers log every attempt to write. A gap is a pause between a writer's acknowledged writes.
+//! To judge the logs means to compare them with the database.
 
 mod verdict;
 
@@ -26,11 +29,13 @@ const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between fresh connections, each of which makes one write. It limits the precision of measured
 /// gaps, but two cores cannot sustain a much higher rate.
 const FRESH_INTERVAL: &str = "50ms";
-/// How many fresh connections may be open at once: enough that two seconds of hanging delay no new attempt.
+/// How many fresh connections may be open at once: enough to keep opening new ones at that interval even if
+/// each hangs for two seconds.
 const FRESH_AT_ONCE: &str = "40";
 /// The interval between writes on the kept (long-lived) connection.
 const KEPT_INTERVAL: &str = "5ms";
-/// The interval between transfers, appends and deletions. It is long, because gaps are measured on rows only.
+/// The interval of the additional workloads: transfers, appends and deletions. It is long, because gaps are
+/// measured only on the inserts of single rows.
 const COMPOUND_INTERVAL: &str = "50ms";
 
 /// What a PostgreSQL server reports about itself.

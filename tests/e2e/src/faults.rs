@@ -220,7 +220,8 @@ async fn break_control(world: &E2eWorld, how: &str, repair: &'static str, part: 
     world.rig(&["control", how, part]).await.map(drop)
 }
 
-/// Scales the victim's operator, if it has one, to 0 and waits until the operator's pods are gone.
+/// Scales the Deployment `victim.operator`, if there is one, to 0 and waits until the operator's pods are
+/// gone.
 pub(crate) async fn without_operator(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let Some(deployment) = &victim.operator else { return Ok(()) };
     let (namespace, name) = (deployment.namespace.clone(), deployment.name.clone());

@@ -120,8 +120,8 @@ impl ClusterSnapshot {
         self.ensure_same_leader(before)
     }
 
-    /// Describes how record, label, `pgwrite` and status differ on the primary. Returns `None` if they all
-    /// name the same running primary.
+    /// Describes how the record, the label `role`, the Service `pgwrite` and the status disagree about who is
+    /// primary. Returns `None` if they all name the same running primary.
     pub(crate) fn disagreement(&self) -> Option<String> {
         let Some(record) = &self.record else { return Some("there is no record".to_owned()) };
         let Some(leader) = &record.leader else { return Some("the record names no leader".to_owned()) };
@@ -158,7 +158,7 @@ impl ClusterSnapshot {
     }
 
     /// Describes why the cluster is not whole, or returns `None`. In a whole cluster all members are ready
-    /// and labeled, and all standbys are in `pgread` and in the record's only electorate.
+    /// and labeled, and all standbys are in the Service `pgread` and in the record's only electorate.
     pub(crate) fn deficiency(&self, instances: usize) -> Option<String> {
         if let Some(text) = self.disagreement() {
             return Some(text);

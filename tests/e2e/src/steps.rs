@@ -40,7 +40,8 @@ pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, option
     Ok(exec(world, &cluster.namespace, &api::names::pod(&cluster.name, 0), &command).await?.trim() == "t")
 }
 
-/// Waits until a condition of the current generation has this status and these words, and prints its message.
+/// Waits until a condition of the current generation has this status and a message that contains `words`.
+/// Prints the message.
 pub(crate) async fn expect_condition(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -1,11 +1,12 @@
-//! A bound limits the size of the modeled cluster and the number of faults. A search covers all its states.
+//! A bound limits the size of the modeled cluster and the number of faults. A search visits every state
+//! within those limits.
 
 use ha::{Rules, Settings, WhenShort};
 
 use crate::member_index::MemberIndex;
 
-/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`. A
-/// mutation switches one off, to show that the search then finds a violation.
+/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`. A test
+/// can switch one off, to show that the search then finds a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct EnvironmentRules {

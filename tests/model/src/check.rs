@@ -1,5 +1,6 @@
-//! Runs the search with stateright, and checks the invariants in every state. The search must also reach a
-//! few states after a failover, because a model that gets stuck early would satisfy the invariants trivially.
+//! Searches the states of the protocol's model with stateright, and checks the invariants in each. The search
+//! must also reach a few states after a failover, because a model that gets stuck early would satisfy the
+//! invariants trivially.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ pub struct SearchResult {
     pub steps: usize,
     /// The largest number of steps from the initial state.
     pub depth: usize,
-    /// The number of distinct inputs of `decide`.
+    /// The number of distinct inputs to the protocol's function `decide`.
     pub decisions: usize,
     /// Whether the search was stopped early, in which case it proves nothing.
     pub cut: bool,
@@ -107,7 +108,7 @@ fn serves_after_failover(state: &ModelState) -> bool {
     })
 }
 
-/// Collects every transition between member phases that occurs within the bound.
+/// Collects every change of a member from one phase to another that occurs within the limits of `bound`.
 pub fn transitions(bound: Bound) -> Transitions {
     let mut model = ProtocolModel::new(bound);
     let observer = Arc::new(TransitionObserver::default());

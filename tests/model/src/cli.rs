@@ -1,4 +1,5 @@
-//! The command line of `matriarch-model`: searches all states within a bound, or tests the mutations.
+//! The command line of `matriarch-model`: searches all states of the protocol within a bound (limits on
+//! members, epochs, crashes and so on). It can also test mutations, each of which switches one rule off.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

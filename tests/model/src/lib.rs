@@ -19,8 +19,9 @@
 //! - Equivalent states are merged: versions of the record that no member knows are dropped, and WAL records
 //!   are renumbered.
 //!
-//! `matriarch-model --mutations` shows that the search does find errors. [`check`](mod@check) also requires
-//! that certain states are reached, so that the search cannot pass trivially.
+//! `matriarch-model --mutations` switches off one rule of the protocol at a time, to show that the search
+//! does find errors. [`check`](mod@check) also requires that certain states are reached, so that the search
+//! cannot pass trivially.
 
 pub mod action;
 pub mod bound;

@@ -1,5 +1,6 @@
-//! Mutations that each switch off one rule of the protocol. The search must then find a violation, unless the
-//! rule only adds redundancy, ensures progress, or guards against something outside the model.
+//! Mutations that each switch off one rule of the protocol. The search through the model's states must then
+//! find a violated invariant, unless the rule only adds redundancy, ensures progress, or guards against
+//! something outside the model.
 
 use ha::{Rule, Rules};
 
@@ -11,7 +12,8 @@ pub struct ModelMutation {
     pub name: &'static str,
     /// What goes wrong without the rule.
     pub what: &'static str,
-    /// The smallest bound in which the search finds a violation; `None` if it finds none in any bound.
+    /// The name of the smallest bound (the limits on members, epochs, crashes and so on) within which the
+    /// search finds a violation. `None` if it finds none within any bound.
     pub bound: Option<&'static str>,
     switch: fn(&mut Rules, &mut EnvironmentRules),
 }

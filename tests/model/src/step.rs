@@ -1,4 +1,5 @@
-//! Lists the steps that are possible in a state. `effects.rs` applies them.
+//! Lists the steps that the model checker can take from a state of the protocol's model. `effects.rs` applies
+//! them.
 
 use std::sync::Arc;
 
@@ -64,7 +65,7 @@ impl ModelStep {
     }
 }
 
-/// The protocol within a bound.
+/// The model of the protocol. `bound` limits the search: the number of members, crashes, writes and so on.
 #[derive(Debug)]
 pub struct ProtocolModel {
     pub bound: Bound,

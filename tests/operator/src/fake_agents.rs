@@ -1,8 +1,8 @@
 //! Simulates the kubelets and agents of one cluster: pods get addresses and become ready, one member leads,
 //! the record and the EndpointSlices are written, and the operator's requests are followed.
 //!
-//! The simulation is deterministic: the leader changes only when the operator requests a switchover, and a
-//! missing leader's pod is waited for. So the same writes of an operator always lead to the same state.
+//! The simulation is deterministic: the leader changes only when the operator requests a switchover, and not
+//! when the leader's pod is missing. So the same writes of an operator always lead to the same state.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -228,7 +228,7 @@ pub fn target(pod: &PodFacts) -> EndpointTarget {
     }
 }
 
-/// Returns the route of one of the cluster's Services, as its agents would write it.
+/// Describes the EndpointSlices of one of the cluster's Services, as its agents would write them.
 pub fn route(cluster: &PostgresCluster, service: &str) -> SliceRoute {
     SliceRoute {
         namespace: cluster.namespace().unwrap(),

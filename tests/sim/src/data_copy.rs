@@ -20,9 +20,9 @@ impl World {
         let system = other.promise.system_identifier;
         if fails {
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
-            // A rewind that fails half-way destroys the member's data. If an electorate may need that data,
-            // simulate a failure before the first change instead, because a cluster that loses too many
-            // copies waits for a human.
+            // A rewind that fails half-way destroys the member's data. A cluster that loses too many copies
+            // cannot recover without a human. So if an electorate may need this copy, pretend that the rewind
+            // failed before it changed anything.
             let id = self.members.get(m).map(Member::id);
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))

@@ -1,4 +1,4 @@
-//! The events of a world, and their queue.
+//! The events of a simulated cluster, and their queue.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -48,7 +48,7 @@ pub enum Event {
     PromoteStep { m: usize, agent: u64, timeline: u32, names: Names },
     /// A promotion has removed `standby.signal` (P24).
     SignalRemoved { m: usize, pg: u64 },
-    /// A client cancels its wait (P2).
+    /// A client cancels its commit's wait for standbys (P2).
     Cancel { m: usize, pg: u64, at: usize },
     /// A client reads from any primary whose gate is open.
     ClientRead,
@@ -56,14 +56,14 @@ pub enum Event {
     Wishes { m: usize, version: u64, settings: Rc<Settings> },
     /// An operator process reconciles. `again` marks a periodic reconcile, which schedules the next one.
     Reconcile { copy: u64, again: bool },
-    /// An operator process empties the write route that it saw (K3).
+    /// An operator process empties the write Service's endpoints if they are still those that it saw (K3).
     EmptyRoute { seen: (Epoch, Boot) },
     /// An operator process gives up a volume in two steps (K14). First it checks that the record still equals
     /// `seen`. Then, in an event without `seen`, it deletes the claim.
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),
-    /// A slow disk finishes writing the record to the promise.
+    /// A slow disk finishes writing a copy of the record into the promise file.
     Kept { m: usize, agent: u64 },
     /// A human forces this member to lead.
     Asked { m: usize },
@@ -75,7 +75,7 @@ pub enum Event {
     FollowUp { part: FollowUp },
     /// The frozen processes of this pod resume. `clock` is the node's time if its clock was stopped, too.
     Thaw { m: usize, pod: Boot, clock: Option<Instant> },
-    /// The search for the end of the log ends.
+    /// A standby's search for the end of its WAL finishes.
     Measured { m: usize, pg: u64, upstreams: u64 },
     /// A change of `synchronous_standby_names` has reached every process.
     NamesInForce { m: usize, pg: u64, change: u64 },

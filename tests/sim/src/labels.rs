@@ -1,7 +1,8 @@
 //! Models the pod labels `role=master` and `role=replica`. They are only informational: neither routing nor
 //! any decision uses them (K18).
 //!
-//! Once the write route is correct, the leader's agent fixes wrong labels one at a time (L1).
+//! Once the write route (the Service `pgwrite`) points at the leader, the leader's agent fixes wrong labels
+//! one at a time (L1).
 
 use ha::Boot;
 
@@ -44,7 +45,7 @@ impl World {
         if !leads || agent.doing.contains(&ShortAct::Label) {
             return;
         }
-        // Scenarios skip labels, which would only consume random numbers.
+        // Scripted scenarios without an operator skip labeling, which would only consume random numbers.
         if self.operators.is_none() {
             return;
         }

@@ -4,7 +4,7 @@
 //! goes back. After a suspend, the clock has jumped ahead. After a virtual machine was paused, the clock
 //! resumes where it stopped (`World::thaw`), which only quorum mode tolerates (§1.2). The wall clock is not
 //! modeled, because no decision uses it, so the fault `clock` normally has no effect. The mutation
-//! `wall-clock` shows what would happen if a deadline depended on it.
+//! (deliberate bug) `wall-clock` shows what would happen if a deadline depended on the wall clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub struct Data {
     pub consistent_at: usize,
     /// Roles and the first database exist.
     pub provisioned: bool,
-    /// A rewind did not finish, so a server that starts on it serves torn pages (P22).
+    /// A rewind did not finish, so a server that starts on this directory serves torn pages (P22).
     pub torn: bool,
     /// `standby.signal` exists.
     pub signal: bool,
@@ -65,7 +65,7 @@ pub struct StandbyState {
     pub measured_at: u64,
     /// The end of the log, once found.
     pub end: Option<Position>,
-    /// The timeline and the names of a running promotion.
+    /// The new timeline and `synchronous_standby_names` of a running promotion.
     pub promoting: Option<(u32, Names)>,
     /// The standby accepts no connections until then, because a transaction with more than 64 subtransactions
     /// is open on the leader (P29).
@@ -93,7 +93,7 @@ pub struct Sender {
 #[derive(Debug, Clone)]
 pub struct PrimaryState {
     pub timeline: u32,
-    /// The end of this start's first record.
+    /// The end of the first WAL record that this run of the server wrote as a primary.
     pub first: usize,
     /// The `synchronous_standby_names` in effect. During a change, some processes still use these.
     pub names: Names,
@@ -116,7 +116,8 @@ pub struct PrimaryState {
     pub visible: usize,
     /// A fast stop is under way.
     pub stopping: bool,
-    /// The epoch that the agent knew when it last let this server lead; used for the trace and A1.
+    /// The epoch that the agent knew when it last let this server lead; used for the trace, and to check that
+    /// an old primary stops acknowledging before a new one starts (A1).
     pub epoch: Epoch,
 }
 
@@ -124,7 +125,7 @@ pub struct PrimaryState {
 #[derive(Debug, Clone)]
 pub enum PostgresState {
     Down,
-    /// Holds the names if the server starts as a primary.
+    /// Holds the `synchronous_standby_names` if the server starts as a primary.
     Starting(Option<Names>),
     Standby(StandbyState),
     Primary(Box<PrimaryState>),
@@ -148,9 +149,9 @@ impl Pending {
 pub struct SeenRecord {
     pub record: Record,
     pub version: u64,
-    /// By the member's clock.
+    /// When the newest read of this version was sent, by the member's clock.
     pub confirmed_at: Instant,
-    /// By the member's clock.
+    /// When the agent first saw this version, by the member's clock.
     pub changed_at: Instant,
 }
 
@@ -197,7 +198,8 @@ pub struct Agent {
     pub hidden: Option<Hidden>,
     /// The id of the newest read that found the record unreadable.
     pub hidden_by: u64,
-    /// The agent's answer about a lost record as of its last decision, with the time of that decision.
+    /// The time of the agent's last decision, and what the agent knew of the record then. The operator asks
+    /// for this in order to restore a lost record.
     pub kept: Option<(u64, ha::Kept)>,
     /// The decision log, if `World::logs` is set.
     pub log: Option<String>,
@@ -209,7 +211,8 @@ pub struct Agent {
     pub pending: Option<Pending>,
     pub busy: Option<LongAct>,
     pub doing: BTreeSet<ShortAct>,
-    /// The names that were ordered last. An older order that is still under way has no effect.
+    /// The `synchronous_standby_names` that the agent requested last. An older request that is still under
+    /// way has no effect.
     pub names_ordered: Option<Names>,
     pub decision: Decision,
     /// When the agent last sent an announcement, by the world's clock.
@@ -253,7 +256,7 @@ pub struct Pod {
     pub pg: u64,
     pub state: PostgresState,
     pub terminating: bool,
-    /// When the agent's lease began, as the agent last reported to the supervisor.
+    /// In asynchronous mode, when the leader's lease began, as the agent last reported to the supervisor.
     pub lease_from: Option<ha::Instant>,
 }
 

@@ -1,4 +1,4 @@
-//! Deliberate errors that can be switched on in the model of PostgreSQL, one at a time.
+//! Deliberate errors that can be switched on in the simulator's model of PostgreSQL, one at a time.
 //!
 //! The comparison with real servers (`tests/differential`) must detect each of them, which shows that it
 //! would also detect a real error in the model. Normal simulator runs have none of them.
@@ -17,15 +17,15 @@ pub enum Misreading {
     ReceivedIsReplayed,
     /// New `synchronous_standby_names` take effect at the reload, without the checkpointer (P5).
     NamesAtOnce,
-    /// Any standby counts, named or not.
+    /// Any standby can acknowledge a commit, even if `synchronous_standby_names` does not list it.
     AnybodyCounts,
-    /// One standby is enough, however many are asked for.
+    /// One standby's acknowledgement is enough for a commit, however many are required.
     OneIsEnough,
     /// A commit with `synchronous_commit = local` waits (P15).
     WeakCommitsWait,
     /// A commit whose wait is cancelled is rolled back (P2).
     CancelRollsBack,
-    /// A commit that waits is hidden on standbys, too (P1).
+    /// A commit that waits for acknowledgements is invisible on standbys, as it is on the primary (P1).
     WaitingIsHidden,
     /// Commits that were waiting stay hidden on a standby after its promotion (P6).
     PromotionHides,
@@ -37,7 +37,7 @@ pub enum Misreading {
     NextTimeline,
     /// A start without `standby.signal` recovers to the newest timeline, not to the control file's (P24).
     NewestTimeline,
-    /// A standby that is ahead of the fork can still stream (P12).
+    /// A standby with WAL beyond the point where the primary's timeline forked off can still stream (P12).
     StrangerFollows,
     /// A fast stop does not send the shutdown checkpoint (P23).
     StopSendsNothing,
@@ -45,7 +45,7 @@ pub enum Misreading {
     StopIsNoRestartpoint,
     /// A rewind copies although the timelines are equal (P22).
     RewindCopies,
-    /// A rewind leaves planted history files behind.
+    /// A rewind keeps the history files that the agent wrote to choose the timeline of a promotion.
     RewindKeepsHistory,
 }
 

@@ -1,11 +1,14 @@
-//! The mutations, each of which switches one rule off. Either an invariant then fails, or the rule only backs
-//! up another rule or reduces downtime and elections.
+//! Mutations are deliberate bugs: each switches off one rule of the protocol, to show that the rule matters.
+//!
+//! For most rules, an invariant then fails in the simulation. The others only back up another rule, or reduce
+//! downtime or the number of elections.
 
 use ha::{Rule, Rules};
 
 use crate::run::SeedKind;
 
-/// Switches for the rules outside `decide`: those of the driver, the operator and PostgreSQL.
+/// Switches for the rules outside the protocol's function `decide`: those of the driver, the operator and
+/// PostgreSQL.
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct WorldRules {
@@ -17,17 +20,17 @@ pub struct WorldRules {
     pub compare_and_swap: bool,
     /// The new electorate's `synchronous_standby_names` are in effect before the promotion (I7).
     pub names_before_promotion: bool,
-    /// New names count only once every process uses them (P5).
+    /// A new `synchronous_standby_names` counts only once every process of PostgreSQL uses it (P5).
     pub names_surely_in_force: bool,
     /// A standby flushes before it acknowledges.
     pub flush_before_reply: bool,
     /// A new volume has a new incarnation (I3).
     pub new_incarnation: bool,
-    /// The end of the log is measured, not taken from a hint (P8).
+    /// The end of a standby's WAL is measured, not inferred from a sleeping startup process (P8).
     pub measure_end: bool,
     /// History files are written before a promotion, so that PostgreSQL takes the recorded timeline (P11).
     pub plant_timelines: bool,
-    /// Files of a promotion that did not complete are removed (P11).
+    /// Those history files are removed if the promotion does not complete (P11).
     pub remove_planted: bool,
     /// `standby.signal` is created before every start without a fence token (P24).
     pub signal_before_start: bool,
@@ -37,7 +40,7 @@ pub struct WorldRules {
     pub end_every_process: bool,
     /// A compare-and-swap names the version of the snapshot that was decided on.
     pub snapshot_version: bool,
-    /// The write route is guarded by the epoch (S5).
+    /// A leader of an older epoch cannot move the write route, the EndpointSlice of `pgwrite` (S5).
     pub route_guard: bool,
     /// A rewind is marked on the promise before it begins (§4 step 10).
     pub mark_rewinding: bool,
@@ -47,7 +50,8 @@ pub struct WorldRules {
     pub boottime: bool,
     /// The kubelet kills a container whose PID 1 does not answer (§5).
     pub liveness_probe: bool,
-    /// The operator empties the write route only in the version that it read (K3).
+    /// The operator empties the write route only if the route has not changed since the operator read it
+    /// (K3).
     pub route_compare: bool,
     /// The operator gives up a member's volume only when no electorate names the member (K14, S6).
     pub give_up_spare_only: bool,
@@ -58,13 +62,15 @@ pub struct WorldRules {
     /// A member answers about a lost record only after it has found the record missing itself, and while it
     /// has no write pending (§2).
     pub rebuild_closed: bool,
-    /// A restored record replaces the empty Lease that existed when the members were asked (§2).
+    /// The operator creates an empty Lease before it asks the members about a lost record, and restores the
+    /// record only into that same Lease (§2).
     pub rebuild_in_place: bool,
-    /// A leader stores the record on disk before it sets the names from it (§2, I9).
+    /// A leader stores the record on disk before it sets `synchronous_standby_names` from it (§2, I9).
     pub keep_before_names: bool,
     /// The state of a standby that accepts no connections is known from its files (P29).
     pub act_without_session: bool,
-    /// A copy that an electorate names stays until its replacement is complete (S6).
+    /// A member that an electorate names keeps its old data until the clone that replaces it is complete
+    /// (S6).
     pub keep_counted_copies: bool,
 }
 
@@ -103,12 +109,12 @@ impl Default for WorldRules {
     }
 }
 
-/// The purpose of a rule, as the table of mutations shows it.
+/// The purpose of a rule, as shown in the table that `matriarch-sim --mutations` prints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serves {
     /// An invariant fails without the rule.
     Safety,
-    /// The named rule gives the same protection, so an invariant fails only without both.
+    /// The rule of the named mutation gives the same protection, so an invariant fails only if both are off.
     Redundancy(&'static str),
     /// Nothing is lost without the rule, but this cost rises.
     Progress(Cost),
@@ -165,7 +171,7 @@ impl Mutation {
         (self.switch)(rules, world);
     }
 
-    /// The kind of world in which this mutation is tested.
+    /// The options of the simulations that test this mutation.
     pub fn kind(&self) -> SeedKind {
         SeedKind { faults: true, asynchronous: self.asynchronous, focus: self.focus }
     }

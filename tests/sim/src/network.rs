@@ -1,4 +1,4 @@
-//! Links between members, each direction separately, and links to the API server.
+//! The simulated network: a link for each direction between two members, and their links to the API server.
 
 use crate::dice::Dice;
 
@@ -6,7 +6,8 @@ use crate::dice::Dice;
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
     pub up: bool,
-    /// Per mille of announcements that are lost, in addition to the network-wide loss.
+    /// Per mille of announcements (messages between agents) that are lost, in addition to the network-wide
+    /// loss.
     pub loss: u64,
     /// Per mille of announcements that are duplicated, in addition to the network-wide rate.
     pub twice: u64,

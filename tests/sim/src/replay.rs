@@ -41,7 +41,7 @@ pub fn replay(text: &str) -> anyhow::Result<String> {
     Ok(format!("{decisions} decisions of {starts} lives with {wins} won swaps: all the same"))
 }
 
-/// The decision log of one agent in a quiet world whose first leader loses its power.
+/// The decision log of one agent in a simulation whose only fault is that the first leader loses power.
 pub fn sample(seed: u64) -> String {
     let mut world = World::quiet(3, seed, Rules::default(), WorldRules::default());
     world.logs = true;

@@ -9,7 +9,8 @@ use crate::misreading::Misreading;
 use crate::wal::SimWalRecord;
 use crate::world::World;
 
-/// A stream between one life of a standby and one of its upstream.
+/// A stream between one run of a standby's PostgreSQL (`standby_pg`) and one run of its upstream's
+/// (`primary_pg`).
 #[derive(Debug, Clone)]
 pub struct Conn {
     /// The standby's index in `World::members`.
@@ -47,7 +48,7 @@ impl World {
         if paused {
             return;
         }
-        // The address leads to the pod of that boot, even if a new pod has taken over the member's name.
+        // Find the upstream by its boot: the address leads to that pod, even if a new pod has the same name.
         let life = |other: &Member| other.boot() == Some(upstream.boot);
         let p = self.members.iter().position(life);
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };

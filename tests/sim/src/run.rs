@@ -1,4 +1,5 @@
-//! Runs one seed through faults and recovery, and checks the liveness invariants (L1 to L3).
+//! Simulates one cluster (a world) from a random seed: first faults, then recovery. Checks the liveness
+//! invariants (L1 to L3).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ const SETTLING: u64 = 5 * SECOND;
 /// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// The weight of a fault in focus. The other weights add up to about 500.
+/// The relative frequency of each fault in `SeedKind::focus`. Those of the other faults add up to about 500.
 const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
@@ -40,11 +41,11 @@ pub struct SeedOutcome {
     /// asynchronous failover may lose (§1, §2, §4 step 10).
     pub waits_for_human: bool,
     pub forced: u64,
-    /// The number of WAL records that clients relied on and that forced promotions lost.
+    /// How many WAL records forced promotions lost although clients relied on them.
     pub given_up: u64,
     /// Writes of the record in the last ten seconds, after the cluster has recovered.
     pub late_writes: u64,
-    /// Nanoseconds in gaps of more than a second without an acknowledgement.
+    /// The total nanoseconds of all periods longer than a second in which no commit was acknowledged.
     pub gaps: u64,
     /// Descriptions of the injected faults. Collected only for a trace or when faults are skipped.
     pub faults: Vec<String>,
@@ -224,7 +225,7 @@ fn check_recovered(world: &mut World) {
             return;
         }
         let streams = member.standby().is_some_and(|standby| standby.conn.is_some());
-        // A rewind that failed without another copy waits for a human (§4 step 10).
+        // A member whose rewind failed waits for a human if there is no other copy (§4 step 10).
         let given_up = member.promise.rewinding;
         if m != leader && !streams && !given_up {
             let state = member.pod.as_ref().map(|pod| format!("{:?}", pod.state));

@@ -1,5 +1,5 @@
-//! A seed gives the same events at the same times and the same trace, whatever the process, the environment
-//! and the number of threads. Otherwise a failing seed could not be replayed.
+//! In the simulator, a seed gives the same trace and the same events at the same times, whatever the process,
+//! the environment and the number of threads. Otherwise a failing seed could not be replayed.
 
 use std::fmt::Write;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Runs a few seeds of each kind in every test run. `matriarch-sim --seeds N` runs many more.
+//! Runs the simulator with a few fixed seeds, with and without faults. `matriarch-sim --seeds N` runs many
+//! more.
 
 use ha::Rules;
 use sim::mutation::WorldRules;

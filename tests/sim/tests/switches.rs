@@ -1,4 +1,5 @@
-//! A program with switchable rules contains `MARK`. The check of released programs relies on that.
+//! Tests that the simulator, which can switch off rules of the protocol, contains the text `MARK`. The build
+//! of the images searches released programs for that text, to make sure that they have no such switches.
 
 #[test]
 fn the_simulator_has_the_mark_of_switchable_rules() {

@@ -1,4 +1,5 @@
-//! The table of other projects' bugs in `docs/protocol-tests.md` lists the same bugs that the scenarios cite.
+//! Tests that the table of other projects' bugs ("traps") in `docs/protocol-tests.md` lists the same bugs
+//! that the simulator's scenario files cite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

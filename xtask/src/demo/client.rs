@@ -42,7 +42,7 @@ pub(super) fn now() -> u64 {
 
 impl DemoClient<'_> {
     /// Waits until writes succeed again, and describes the longest gap between acknowledgments for each kind
-    /// of connection.
+    /// of writer: one keeps its connection, and one opens new ones.
     pub(super) fn resumed(&self, since: u64) -> Result<String> {
         let logs = until(|| {
             let logs: Vec<Value> = self.page(&format!("summary?from={since}"))?;

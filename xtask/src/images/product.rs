@@ -88,7 +88,8 @@ impl Product {
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
         let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
-        // The key covers the programs and packages, because the bill of materials contains their hashes.
+        // The cache key also changes with the programs and packages, because the bill of materials contains
+        // their hashes.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))

@@ -85,7 +85,7 @@ pub(crate) fn end_of_log(layout: &RigLayout, component: &str) -> String {
     }
 }
 
-/// `kubectl` as the administrator, through the relay.
+/// `kubectl` as the administrator, through the relay that forwards a port of the host to the API server.
 pub(crate) fn kubectl(layout: &RigLayout, programs: &RigPrograms) -> std::process::Command {
     let mut kubectl = command::command(&programs.kube, ["kubectl"]);
     kubectl.env("KUBECONFIG", layout.kubeconfig());

@@ -1,5 +1,5 @@
 //! Removes the rig: first its processes, then namespaces, control groups, mounts and files. Processes are
-//! found by recorded identity, control group or network namespace, never by name.
+//! found by the identity that was saved at their start, by control group or network namespace, never by name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

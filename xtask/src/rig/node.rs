@@ -83,7 +83,7 @@ pub(crate) fn cut(layout: &RigLayout, node: RigNode, cut: bool) -> Result<()> {
     } else {
         crate::cache::remove(&mark)?;
     }
-    // A killed node has no cable. `start` applies the marker file when it creates a new one.
+    // A killed node has no cable. `start` creates a new one, and unplugs it if the marker file exists.
     if net::cabled(node) { net::plug(node, !cut) } else { Ok(()) }
 }
 

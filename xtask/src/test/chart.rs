@@ -1,8 +1,9 @@
 //! Checks the rendered text of the operator's chart, without a cluster.
 //!
-//! The checks cover parts whose loss would go unnoticed in a running cluster: the admission policy that
-//! restricts members (K18), and the operator's disruption budget and security context. They also check that a
-//! namespaced installation asks for no cluster-wide rights. Each check returns a list of problems.
+//! The checks cover parts of the chart whose absence would go unnoticed in a running cluster: the admission
+//! policy that restricts members (K18), and the operator's disruption budget and security context. They also
+//! check that a namespaced installation asks for no cluster-wide rights. Each check returns a list of
+//! problems.
 
 /// Values that the chart's schema must refuse, each with the reason.
 pub(super) const REFUSED: [(&str, &str); 7] = [

@@ -1,8 +1,9 @@
 //! Acts are operations on PostgreSQL: each module carries out one protocol action or maintenance task.
 //!
-//! Every act checks its precondition again just before its irreversible step, and makes the promise durable
-//! before anything depends on it. An act may be cancelled at any await, so it marks a value as unknown in
-//! [`super::server_facts`] before it starts to change that value. Repeating a successful act changes nothing.
+//! Every act checks its precondition again just before its irreversible step, and flushes a change of the
+//! promise file before anything depends on that change. An act may be cancelled at any await, so it marks a
+//! value as unknown in [`super::server_facts`] before it starts to change that value. Repeating a successful
+//! act changes nothing.
 
 pub(super) mod checkpoint_before_stop;
 mod checks;

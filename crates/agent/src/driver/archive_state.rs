@@ -63,7 +63,8 @@ impl Archiving {
             return Ok(ArchiveMode::Off);
         }
         if bootstrap != Bootstrap::Member {
-            // The first start of a new directory is short, and its stop must not wait for the archive.
+            // On a new data directory, PostgreSQL first runs only briefly. Hold the WAL back, so that the
+            // following stop does not wait for the archive.
             return Ok(ArchiveMode::Held);
         }
         let quoted = |path: &Path| {
@@ -143,7 +144,8 @@ impl Archiving {
                     peer.is_some_and(|peer| peer.announcement.leads == Some(said.record_epoch))
                 };
                 let leader = notes.keys().find(leads).and_then(|leader| notes.get(leader));
-                // If this member leads next, it must close these gaps.
+                // Remember the leader's archive gaps: if this member leads next, it must close them with a
+                // backup.
                 if let Some(gaps) = leader.and_then(|leader| leader.archive_gaps.as_ref()) {
                     self.gaps().clone_from(gaps);
                 }

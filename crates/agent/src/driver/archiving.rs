@@ -5,9 +5,9 @@
 //! pushes. It tells the standbys how far the archive reaches, and only then do they release their copies.
 //!
 //! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL may fill only a
-//! share of the volume, and a stop waits for the archive only briefly, and only on the last member (B5).
+//! share of the volume, and only a leader that stops without a successor waits for the archive, briefly (B5).
 //!
-//! Each repository has its own tasks, so that an unreachable repository does not delay the others.
+//! Each backup repository has its own tasks, so that an unreachable repository does not delay the others.
 
 mod backups;
 mod final_push;
@@ -75,7 +75,8 @@ async fn supervise_destinations(context: Arc<Context>) {
     }
 }
 
-/// Returns the repositories with `retention` cleared, so that changing it does not interrupt a backup.
+/// Returns the repositories that the cluster writes to. Their `retention` is cleared, so that a change of it
+/// does not restart the tasks and interrupt a backup.
 fn written_repositories(config: &ClusterConfig) -> Vec<Repository> {
     let backup = config.settings.as_ref().and_then(|settings| settings.backup.as_ref());
     let written = backup.into_iter().flat_map(api::Backup::written);

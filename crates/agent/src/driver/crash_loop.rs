@@ -11,7 +11,8 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// The report ends this long after the last exit, because the cause may be fixed and a long replay running.
+/// A crash loop is no longer reported this long after the last exit: the cause may have been fixed, and the
+/// member may be unready only because of a long replay.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]

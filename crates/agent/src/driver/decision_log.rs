@@ -3,7 +3,8 @@
 //! The log is off unless `MATRIARCH_DECISION_LOG` names a file, because it grows by tens of megabytes an
 //! hour. It must never slow a decision or fill a volume. A separate thread therefore writes the lines, and
 //! the log ends with a warning when that thread falls behind or the file reaches its size limit. The lines
-//! written until then can be replayed. The log contains no secrets, because a view has none.
+//! written until then can be replayed. The log contains no secrets, because the input of `decide`, a
+//! [`View`], has none.
 
 use std::fs::OpenOptions;
 use std::io::{BufWriter, Write};

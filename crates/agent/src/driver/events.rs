@@ -30,7 +30,7 @@ impl ReportedEvents {
         }
     }
 
-    /// Sends an Event for each kind of finding that is new or has changed.
+    /// Sends an Event for each kind of problem in `found` that is new or has changed.
     pub(super) fn report_findings(&mut self, event_sender: &EventSender, cluster_uid: &str, found: Findings) {
         let lowered = found.lowered_durability.join("; ");
         if found.lowered_durability != self.findings.lowered_durability && !lowered.is_empty() {

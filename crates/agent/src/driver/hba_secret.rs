@@ -1,8 +1,9 @@
 //! Resolves references to a Secret in `spec.postgres.hba`, such as `ldapbindpasswd=$(bind-password)`.
 //!
-//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login. So each such option goes into a
-//! file on the pod's memory volume, and the line only names that file. A value must never reach the data
-//! volume or a message, and an unusable value never replaces a good one.
+//! PostgreSQL logs the matching `pg_hba.conf` line after each failed login, which would reveal the secret. So
+//! each option with such a reference goes into a file on the pod's memory volume, and the line only names
+//! that file. A value must never reach the data volume or a message, and an unusable value never replaces a
+//! good one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use k8s_openapi::ByteString;
 use postgres::durable;
 use postgres::settings::{HbaLine, HbaLineError, Reference};
 
-/// The spec field that the condition names when a line is refused.
+/// The spec field that the cluster's status condition names when a line is refused.
 pub(super) const FIELD: &str = "spec.postgres.hba";
 /// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and logs a longer one.
 const MAX_VALUE_BYTES: usize = 4096;

@@ -3,9 +3,10 @@
 //! The measurement begins when the former leader was last heard, reported that its PostgreSQL had ended, or
 //! announced a switchover. It ends when the new leader's gate opens.
 //!
-//! In quorum mode nothing is lost. In asynchronous mode and after a forced promotion, the former leader may
-//! have written WAL beyond the point where the new timeline forks. The loss is measured from that point to
-//! the highest position that the former leader reports, before the failover or after its return.
+//! In quorum mode, where commits wait for standbys, nothing is lost. In asynchronous mode and after a forced
+//! promotion, the former leader may have written WAL beyond the point where the new timeline forks. The loss
+//! is measured from that point to the highest position that the former leader reports, before the failover or
+//! after its return.
 //!
 //! The agent leaves out values that it did not observe, because users would take a guess for a measurement.
 

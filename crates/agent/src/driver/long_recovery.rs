@@ -21,16 +21,18 @@ pub(crate) struct LongRecovery {
 }
 
 impl LongRecovery {
-    /// Returns whether the member reports `recovering`. `is_underway` means that the member is not ready and
-    /// no act keeps failing.
+    /// Returns whether the member reports `recovering`. `is_underway` means that the member is not ready yet,
+    /// but none of its acts fails repeatedly.
     pub(crate) fn observe(&mut self, postgres: &Postgres, is_underway: bool, now: Instant) -> bool {
         let advances = match postgres {
             // A clone, a rewind and a start fail when they stall, so they count as progress while they run.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // The standby rejects connections only until a transaction on the leader ends (P29).
+            // A standby that streams but rejects connections only waits for a transaction on the leader to
+            // end (P29), so it has not stalled.
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
-                // Without a session, `received` holds the replay position from the control file.
+                // If the agent cannot connect to the standby, `received` holds the replay position from the
+                // control file.
                 let replayed = standby.replayed.or(standby.received);
                 std::mem::replace(&mut self.replayed, replayed) < replayed
             }

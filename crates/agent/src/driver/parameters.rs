@@ -30,7 +30,7 @@ pub(crate) struct ParameterState {
     pub(crate) proved: Option<PostgresSettings>,
     /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
-    /// The Secret with which the values were last checked.
+    /// The contents of the Secret for `pg_hba.conf` options when the values were last checked.
     checked_with: Option<HbaSecretContents>,
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,
@@ -43,7 +43,7 @@ pub(crate) struct ParameterState {
 /// The inputs of a loaded configuration. If any of them changes, the server needs a reload.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LoadedConfiguration {
-    /// See [`super::server_facts::ServerFacts::run`].
+    /// Identifies the run of PostgreSQL; see [`super::server_facts::ServerFacts::run`].
     pub(crate) run: u64,
     pub(crate) user_settings: PostgresSettings,
     pub(crate) tls_generation: u64,
@@ -53,7 +53,7 @@ pub(crate) struct LoadedConfiguration {
 }
 
 impl ParameterState {
-    /// Returns `wanted`, unless PostgreSQL has refused it and has accepted other values before.
+    /// Returns `wanted`, or the last accepted values if there are any and PostgreSQL has refused `wanted`.
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
@@ -83,7 +83,8 @@ impl Parameters {
         change(&mut self.lock());
     }
 
-    /// Adds the state of parameters and certificates, and the server version, to the announcement.
+    /// Adds the state of parameters and certificates, and the server version, to what this member tells its
+    /// peers.
     pub(crate) fn fill_announcement(
         &self,
         settings: &MemberSettings,

@@ -49,8 +49,8 @@ async fn drop_invalidated(context: &Context, session: &Session) -> anyhow::Resul
 }
 
 /// Clears the `xmin` of unused slots. A standby does so at once, because the slot would hold back VACUUM on
-/// the primary. A primary waits until it finds the slot unused twice in a row, because a standby that
-/// reconnects needs the protected rows for its queries.
+/// the primary. A primary waits until it finds the slot unused twice in a row, because the slot's standby may
+/// only be reconnecting, and its queries still need the rows that the `xmin` protects.
 async fn release_unused(context: &Context, session: &Session, is_standby: bool) -> anyhow::Result<()> {
     let existing = slots(session).await?;
     let idle: BTreeSet<Incarnation> =
@@ -98,7 +98,7 @@ async fn drop_removed_members(context: &Context, session: &Session, is_standby: 
         tracing::info!(slots = ?slots.dropped, roles = ?roles.dropped, "dropped slots and roles of removed members");
     }
     context.server_facts.update(|facts| {
-        // A member that comes back is prepared again.
+        // A removed member that comes back needs a new slot and role, so it no longer counts as prepared.
         facts.prepared.retain(|member| present.contains(member));
         if slots.in_use.is_empty() && roles.in_use.is_empty() {
             facts.cleaned_up_for = Some(present);

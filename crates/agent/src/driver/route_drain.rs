@@ -15,7 +15,8 @@ use ha::Instant;
 
 /// kube-proxy takes up to a second to follow a slice (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(1);
-/// How long the gate stays closed under another leader, if the slice still points here or cannot be read.
+/// How long the gate stays closed once another member leads, if the slice still points to this pod or cannot
+/// be read.
 const MAX_CLOSED_WITH_LEADER: Duration = Duration::from_secs(5);
 /// How long the gate stays closed while no other member leads. It must open eventually, because this member
 /// may have the only readable copy.

@@ -30,7 +30,7 @@ pub(crate) struct ServerFacts {
     /// This agent process has closed the gate in this run and kept it closed, so no client can still be
     /// logging in. Finding the gate closed by an earlier agent process does not prove that.
     pub(crate) closed_by_this_agent: bool,
-    /// A shutdown was requested, so the last probe is out of date.
+    /// A shutdown was requested, so the last result of the probe, which polls PostgreSQL, is out of date.
     pub(crate) stopping: bool,
     /// The `synchronous_standby_names` that are verified to be in effect.
     pub(crate) names: Names,
@@ -46,7 +46,8 @@ pub(crate) struct ServerFacts {
     pub(crate) idle_slots: BTreeSet<Incarnation>,
     /// The members that were kept by the last complete cleanup of slots and roles in this run.
     pub(crate) cleaned_up_for: Option<BTreeSet<Incarnation>>,
-    /// The minimum values of this standby's parameters (P19).
+    /// Minimum values of parameters such as `max_connections`, which must not be lower on a standby than on
+    /// its primary (P19).
     pub(crate) floors: BTreeMap<String, u64>,
 }
 

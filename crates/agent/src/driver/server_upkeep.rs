@@ -1,5 +1,5 @@
-//! Schedules the maintenance of the running PostgreSQL: new parameters and certificates, passwords, the
-//! peers' slots, requested restarts, and managed roles and databases.
+//! Schedules the upkeep (maintenance tasks) of the running PostgreSQL: new parameters and certificates,
+//! passwords, the peers' slots, requested restarts, and managed roles and databases.
 //!
 //! One task runs at a time, the most important first. More urgent actions of the protocol preempt these
 //! tasks, and no task changes whether the server is a primary or a standby.
@@ -17,20 +17,20 @@ use super::replication_slots;
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon the first checkpoint of a timeline is started again if it has failed.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// How soon passwords are applied again after a failure or another change.
+/// The minimum time between two attempts to apply passwords.
 const PASSWORDS_INTERVAL: Duration = Duration::from_secs(5);
 const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// The `ServerFacts::run` and the time. After each start of PostgreSQL the task is due at once, because
-    /// the slots may retain WAL that is no longer needed.
+    /// Includes the number of PostgreSQL's run (`ServerFacts::run`), so that the task is due at once after
+    /// each start of PostgreSQL: the slots may retain WAL that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// The `ServerFacts::run` and the time.
+    /// Includes the number of PostgreSQL's run, like `slots`.
     checkpoint: Option<(u64, Instant)>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum Upkeep {
     Configure,
     /// Write the first checkpoint of a timeline, without which no member can rewind to this primary (P22).
     Checkpoint,
-    /// Apply Secrets that have changed, or were not compared with this run of PostgreSQL yet.
+    /// Apply the passwords in the Secrets, after a Secret has changed or PostgreSQL has started.
     Passwords,
     /// Restart PostgreSQL as requested, for parameters that need it.
     Restart,
@@ -87,7 +87,7 @@ impl Upkeep {
         }
     }
 
-    /// The actions that define this task's urgency. A restart stops PostgreSQL, so it is as urgent as a stop.
+    /// The protocol's actions that are as urgent as this task. Only a restart has one: it counts as a stop.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],

@@ -1,9 +1,9 @@
 //! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
 //! With many dirty pages on a slow disk, a checkpoint takes minutes. But once a switchover is announced, the
-//! successor closes its gate and the peers expect the stop within seconds. So the leader's request to step
-//! down is hidden from the protocol until little is left to write. Each request is delayed once, and only on
-//! a member that serves clients.
+//! successor closes its gate and the peers expect the stop within seconds. So a request that the leader leave
+//! (its pod terminates, or the operator asks for it) is hidden from the protocol until little is left to
+//! write. Each request is delayed once, and only on a member that serves clients.
 
 use std::sync::Arc;
 

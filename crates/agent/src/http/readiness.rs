@@ -1,8 +1,8 @@
 //! The pod is ready when PostgreSQL accepts connections in the role that the record gives it (K7).
 //!
 //! While a leader serves, a standby must stream from it. A standby stays ready during an election, because it
-//! still serves reads, and while the API server is unreachable. A lagging standby stays ready, too: it is
-//! removed from the Service `pgread` instead.
+//! still serves reads. It also stays ready while the API server is unreachable. A lagging standby stays
+//! ready, too: it is removed from the Service `pgread` instead.
 
 use ha::{Gate, Postgres, Record, RecordView, View};
 use serde::Serialize;

@@ -1,7 +1,8 @@
 //! Tracks whether the agent's main loop (the driver) still runs.
 //!
-//! A hanging driver cannot fence a primary, so the supervisor must kill PostgreSQL even if the rest of the
-//! agent works. Heartbeats are therefore sent only while the driver keeps calling [`LoopProgress::touch`].
+//! A hanging driver cannot stop a primary that must no longer serve, so the supervisor must kill PostgreSQL
+//! even if the rest of the agent works. The agent therefore sends heartbeats to the supervisor only while the
+//! driver keeps calling [`LoopProgress::touch`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 //!
 //! PostgreSQL's processes are identified by their ancestors: each backend calls `setsid`, so no process group
 //! or session contains them all. A process started from outside (`kubectl exec`) belongs to PostgreSQL if it
-//! has both PostgreSQL's binary and its working directory.
+//! runs PostgreSQL's binary in PostgreSQL's working directory.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -223,7 +223,8 @@ fn the_log_of_postgres_becomes_json_with_whole_messages() {
     assert_eq!(line["timestamp"], "2023-11-14T22:13:20.123000Z");
 }
 
-/// When the container's runtime process dies, the replacement container needs the volume's lock (S6).
+/// When the container's runtime process dies, the supervisor's stdout is closed. The supervisor must then
+/// exit, because the replacement container needs the volume's lock (S6).
 #[test]
 fn an_orphaned_container_ends_and_leaves_the_lock() {
     let mut pod = SupervisedPod::start(PodOptions { scene: "steady", unread: true, ..PodOptions::default() });
@@ -300,7 +301,7 @@ fn a_frozen_agent_gets_every_process_of_a_real_postgres_killed() {
         distinct.len() >= 14
     });
 
-    // The scripted agent waits for three PIDs. These are dummies.
+    // The scripted agent freezes once this file has three PIDs. A real server writes none, so use dummies.
     fs::write(dir.join("pids"), "0\n0\n0\n").unwrap();
     pod.eventually("it is silent", 10 * SECOND, |pod| pod.logged(AGENT_IS_SILENT) == 1);
     let began = Instant::now();

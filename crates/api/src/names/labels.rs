@@ -13,7 +13,7 @@ pub const ROLE_MASTER: &str = "master";
 pub const ROLE_REPLICA: &str = "replica";
 /// The cluster that an object belongs to.
 pub const CLUSTER: &str = "matriarch.dev/cluster";
-/// The pool that a pod belongs to.
+/// The pool (a group of members with one StatefulSet) that a pod belongs to.
 pub const POOL: &str = "matriarch.dev/pool";
 /// The UID of the PostgresCluster whose data a claim or a retained object holds. The name is not enough,
 /// because a later cluster may reuse it.
@@ -27,7 +27,7 @@ pub const NAME_KEY: &str = "app.kubernetes.io/name";
 /// The standard label for the instance of the application, here the cluster's name.
 pub const INSTANCE_KEY: &str = "app.kubernetes.io/instance";
 
-/// On the Secrets of PostgresRoles and on `<cluster>-databases`: the cluster of these roles and databases.
+/// On the Secrets of PostgresRoles and on the Secret `<cluster>-databases`: the cluster that they belong to.
 pub const DATABASES: &str = "matriarch.dev/databases";
 /// Together with [`DATABASES`], on a Secret in another namespace: the namespace of the cluster.
 pub const DATABASES_NAMESPACE: &str = "matriarch.dev/databases-namespace";

@@ -10,9 +10,10 @@ pub struct ElectionMutation {
     pub name: &'static str,
     /// The rules that the candidates follow.
     pub rules: Rules,
-    /// The kind of world in which the mutation can be detected.
+    /// Which faults the simulation must inject to detect the mutation.
     pub kind: WorldKind,
-    /// The deadline is the whole TTL, without a margin for clocks that run at different rates.
+    /// A leader acts for the whole TTL after a renewal, without a margin for clocks that run at different
+    /// rates.
     pub no_margin: bool,
     /// Deadlines use the wall clock.
     pub wall_clock: bool,

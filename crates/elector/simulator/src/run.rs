@@ -1,4 +1,4 @@
-//! Runs the world of one seed.
+//! Simulates a leader election with the random faults of one seed, and checks that it settles afterwards.
 
 use sim::dice::SECOND;
 
@@ -17,7 +17,8 @@ pub struct ElectionOutcome {
 
 /// The last phase of a run, in which the leader must not change (E3).
 const REST: u64 = 30 * SECOND;
-/// The limit of writes during `REST`: renewals at the shortest TTL (5 s) on a fast clock, plus a few (E5).
+/// The most writes allowed during `REST` (E5): the renewals of a leader with the shortest TTL (5 s) and a
+/// fast clock, plus a few.
 const MAX_WRITES_AT_REST: u64 = 30;
 
 pub fn run_seed(

@@ -1,4 +1,4 @@
-//! The event loop of a simulated world, which holds the candidates on their machines and the API server.
+//! The event loop of a simulated world: the API server, and machines whose candidates compete for one Lease.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -18,7 +18,7 @@ mod network;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorldKind {
-    /// There are faults of all kinds, and clocks run at the limits of their rate.
+    /// There are faults of all kinds, and clocks run up to 10% fast or slow.
     Chaos,
     /// Every request arrives, but sometimes an answer gets lost, and watches lag (E4).
     Gentle,
@@ -30,7 +30,7 @@ pub enum WorldKind {
 pub const FAULTS: u64 = 120 * SECOND;
 /// The duration of the phase after the faults. At its end there must be a stable leader (E3).
 pub const RECOVERY: u64 = 75 * SECOND;
-/// The true wall time at the start.
+/// The wall time at the start, without any clock's error.
 const WALL: u64 = 1_700_000_000 * SECOND;
 
 /// Identifies a request, so that a late answer is not mistaken for the answer to a newer request.
@@ -88,7 +88,7 @@ struct CandidateHost {
 }
 
 pub struct LeaseWorld {
-    /// The true time.
+    /// The simulated time since the start, without any clock's error.
     pub now: u64,
     /// The number of events so far.
     pub events: u64,

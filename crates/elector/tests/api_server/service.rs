@@ -1,7 +1,7 @@
-//! Tests `--service` and `--label-pods` against a real API server.
+//! Tests the elector's options `--service` and `--label-pods` against a real API server.
 //!
-//! These tests fail if a slice is written without comparing epochs, if a Service keeps pointing at a former
-//! leader, or if another pod of the same name gets the label.
+//! These tests fail if an EndpointSlice is written without comparing epochs, if a Service keeps pointing at a
+//! former leader, or if another pod of the same name gets the label.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! One test for each of the sixteen known defects of the `leader-elector` sidecar (number 14: `input.rs`).
+//! Tests that our sidecar has none of the sixteen known defects of Kubernetes' old `leader-elector` sidecar.
+//! The test of defect 14 is in `input.rs`.
 
 use std::time::{Duration, Instant};
 

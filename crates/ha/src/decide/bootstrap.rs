@@ -1,8 +1,8 @@
 //! Chooses the first leader of a cluster that has never had data.
 //!
 //! A member runs initdb only if the operator created the record as `uninitialised`, the member's volume never
-//! had data, and the member is electable. Several members may do so. One wins the compare-and-swap, and the
-//! others can wipe their data directories, which never served a client (K15).
+//! had data, and the member is electable. Several members may run initdb. One wins the compare-and-swap, and
+//! the others can wipe their data directories, which never served a client (K15).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::wait_reasons::Awaited;
 use super::asynchronous;
 use super::context::DecisionContext;
 
-/// How long each electable member waits for the one with the next lower ordinal.
+/// A member delays its initdb by this much for each electable member with a lower ordinal.
 const INITDB_STAGGER: Duration = Duration::from_secs(5);
 
 pub(super) fn initialise_cluster(ctx: &mut DecisionContext<'_>) {

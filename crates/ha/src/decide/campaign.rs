@@ -1,9 +1,9 @@
 //! The election: a standby seals itself, reports its position, counts the seals, and wins (§4 steps 2–5).
 //!
-//! A candidate counts the sealed members whose position is not above its own. If they satisfy every
-//! electorate of a snapshot of the record, it tries a compare-and-swap on that snapshot. Accepting fewer
-//! seals, or seals of an older epoch, would lose commits, as the tests `i4_*` and `i5_*` and the simulator's
-//! mutations show (I2–I6).
+//! A candidate counts the sealed members whose position is not above its own. If they are enough for every
+//! electorate in the record, it tries a compare-and-swap on the version of the record (the snapshot) that it
+//! counted against. Accepting fewer seals, or seals of an older epoch, would lose commits, as the tests
+//! `i4_*` and `i5_*` and the simulator's deliberate bugs (mutations) show (I2–I6).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,13 +25,14 @@ use super::new_term::{new_electorate, next_term};
 use super::votes::{Vote, collect_votes, is_voter};
 use super::{forced_promotion, suspicion};
 
-/// How long each candidate waits for the next better one.
+/// How long a candidate delays its swap for each better candidate, so that the best one wins.
 const RANK_DELAY: Duration = Duration::from_millis(300);
 /// The extra delay of a candidate that will be restarted soon, or when a switchover names another member.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
 /// Lets a standby suspect the leader, seal itself, and run for election. If `certain` holds a reason, the
-/// campaign starts without a timeout. A recorded leader that is still in recovery passes such a reason.
+/// standby suspects the leader at once, without waiting for a timeout. That is the case when the record names
+/// this member as leader but its server is still in recovery.
 ///
 /// Returns true if this member is sealed or is sealing itself, and so must not follow the leader.
 pub(super) fn run_campaign(
@@ -122,7 +123,8 @@ fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, posi
 
 fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, forced: bool) {
     let epoch = ctx.epoch();
-    // Check the lease again on this snapshot: it may have been renewed after this member sealed itself.
+    // In asynchronous mode, check again that the leader's lease has expired: the leader may have renewed it
+    // after this member sealed itself.
     if ctx.holds(Rule::LeaseAtWin) && !asynchronous::may_elect(ctx) {
         return;
     }

@@ -1,4 +1,4 @@
-//! The context that all rules share: the view, the memory, and the decision so far.
+//! What all steps of a decision share: what the agent observes (the view), its memory, and the result so far.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::types::{Epoch, Instant, MemberId, Version};
 use crate::view::{Names, Peer, View};
 use crate::wait_reasons::Awaited;
 
-/// The age up to which an announcement counts as current: five heartbeats.
+/// The age up to which an announcement (a peer's periodic message) counts as current: five heartbeats.
 pub(super) const MAX_ANNOUNCEMENT_AGE: Duration = Duration::from_secs(1);
 
-/// A snapshot of the record. It has no version if it may be outdated, and then no swap is allowed.
+/// A snapshot of the record. `version` is `None` if the snapshot may be outdated; then no swap is allowed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Snapshot<'a> {
     pub(super) record: &'a Record,
@@ -165,8 +165,8 @@ impl<'a> DecisionContext<'a> {
     /// Whether these sealed members satisfy every electorate (I4).
     ///
     /// The seal of an electorate's leader satisfies that electorate alone, but only if no older life of that
-    /// leader can still lead. `leader_counts` says that this holds for the recorded leader. `doubtful` lists
-    /// the other sealed members for which it does not hold.
+    /// leader can still lead. `leader_counts` means that no older life of the recorded leader can. `doubtful`
+    /// lists the other sealed members that may have such an older life.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,

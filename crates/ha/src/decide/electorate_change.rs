@@ -3,8 +3,8 @@
 //! An election must satisfy every electorate in the record, but a commit needs only the one that
 //! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
 //! electorate is added to the record. Then the names are set. Last, the old electorates are removed from the
-//! record. That step waits until the names are certainly in effect, and w of the new standbys (as many as a
-//! commit needs) have flushed everything written until then. Only streaming members are added (I8, I9).
+//! record. That step waits until the names are certainly in effect, and enough standbys of the new electorate
+//! for a commit have flushed everything written until then. Only streaming members are added (I8, I9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary)
     }
     match &mut ctx.memory.names_in_force {
         Some((names, at)) if *names == primary.names => {
-            // Take the position only from the second view that shows these names. In the first view, the
+            // Take the position only when these names are observed for the second time. The first time, the
             // driver may have read the position before the names took effect.
             at.get_or_insert(primary.flushed);
         }
@@ -88,9 +88,9 @@ pub(super) fn members_flushed_to(
         .collect()
 }
 
-/// Whether the older electorates can be removed: the names of the newest are in effect, and w of its members
-/// have flushed everything written before that. Before the gate first opens, they only need to have flushed
-/// this term's first WAL record (I8).
+/// Whether the older electorates can be removed: the names of the newest are in effect, and enough of its
+/// members for a commit have flushed everything written before that. Before the gate first opens, these
+/// members only need to have flushed this term's first WAL record (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -110,7 +110,8 @@ fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> b
     newest.acknowledged_by(&members_flushed_to(ctx, primary, at))
 }
 
-/// Takes at most one step of a change of the electorate, or commits the epoch (§4 step 9).
+/// Takes at most one step of a change of the electorate, or commits the epoch by writing `fence_xid` into the
+/// record (§4 step 9).
 pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if !ctx.may_swap() {
         return;
@@ -130,9 +131,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // The names of the previous change are still being set. If the electorate changed back now, the
-            // old names would seem to be the wanted ones. The leader would then remove the other electorate
-            // from the record, just as that electorate's names take effect.
+            // The names of the previous change are still being set. If a change from electorate A to B were
+            // reversed now, A's names would seem to be in effect already. The leader would then remove B from
+            // the record, just as B's names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -148,7 +149,8 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     change_mode(ctx, primary);
 }
 
-/// Changes between quorum and asynchronous mode, or renews the lease. A lease needs an empty electorate.
+/// Changes between quorum and asynchronous mode, or renews the lease that replaces the quorum in asynchronous
+/// mode. The mode changes only while every electorate is empty.
 fn change_mode(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let record = ctx.record();
     let lease_millis = asynchronous::lease_millis(ctx);
@@ -179,7 +181,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             || settings.is_leaving(&member.name)
             || !settings.electable.contains(&member.name);
         let healthy_at = ctx.memory.standbys.get(&member.incarnation).map(|track| track.healthy_at);
-        // This agent has never seen the standby, so the time counts from when the agent first saw the epoch.
+        // If this agent has never seen the standby, count from when the agent first saw the epoch.
         let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
         let gone_at = healthy_at.after(settings.shrink_after);
         if !(replaced || going || now >= gone_at) {
@@ -196,7 +198,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             && settings.electable.contains(&member.name)
             && !settings.is_leaving(&member.name)
             && !said.terminating
-            // A standby that is not consistent yet can neither report nor be elected.
+            // A standby that is not consistent yet can neither report its WAL position nor be elected.
             && (said.condition != Condition::Starting || said.timeline.is_some())
             && said.sealed_below <= ctx.epoch();
         if !eligible {

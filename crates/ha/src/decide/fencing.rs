@@ -1,8 +1,10 @@
-//! Decides when a running leader must stop itself (§5, I14, I15).
+//! Decides when a running leader must stop itself, which is called fencing (§5, I14, I15). A leader may run
+//! only while it has *authority*: enough standbys or a read of the record have recently confirmed that it
+//! leads, or, in asynchronous mode, it holds a lease.
 //!
 //! In quorum mode no commit depends on fencing, because too few standbys acknowledge a deposed leader's
 //! commits. Fencing limits how long clients can read from such a leader. A leader that loses only the API
-//! server keeps running. So does a leader whose newest electorate is empty, even if it also loses its peers,
+//! server keeps running. If its newest electorate is empty, it keeps running even if it also loses its peers,
 //! because no other member can be elected.
 
 use crate::action::{ServerAction, StopMode};
@@ -18,9 +20,9 @@ use super::asynchronous;
 use super::context::DecisionContext;
 use super::standby::RESTART_INTERVAL;
 
-/// Stops a former or current leader whose PostgreSQL does not answer, for example because of a catalog lock,
-/// a hung postmaster or crash recovery. The server may still serve open sessions, so it needs the same
-/// authority as a responsive one. Returns whether the server is being stopped.
+/// Applies fencing to a former or current leader whose PostgreSQL does not answer, for example because of a
+/// catalog lock, a hung postmaster or crash recovery. The server may still serve open sessions, so it needs
+/// the same authority as a responsive one. Returns whether the server is being stopped.
 pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     if !ctx.holds(Rule::FenceUnheard) || !is_unresponsive_primary(ctx) {
         return false;

@@ -2,12 +2,13 @@
 //!
 //! The request names a member and the epoch that the human saw. It is granted at most once, because every
 //! promotion raises the epoch. A leader that is still serving raises the epoch, too, to void the request. The
-//! named member first waits for a safe election. It refuses while another member has a longer log, and it
-//! records what was lost.
+//! named member first gives a normal, safe election time to succeed, and refuses while another member has a
+//! longer log. When it wins, it writes into the record what was lost.
 //!
-//! After the promotion, only this member's copy counts. Until the new epoch is committed, every election
-//! needs this member's seal, so that the commits in its copy cannot be lost, too. WAL that other members hold
-//! beyond its log has diverged, as after any promotion. See the tests `forced_*` and the mutations `force-*`.
+//! After the promotion, only this member's copy of the data counts. Until enough standbys have flushed the
+//! first WAL of the new epoch, every election needs this member's seal, so that the commits in its copy
+//! cannot be lost, too. WAL that other members hold beyond its log has diverged, as after any promotion. See
+//! the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -127,7 +128,7 @@ pub(super) fn swap_to_win(
     ctx.swap(next, Purpose::Force);
 }
 
-/// How many bytes the longest known copy of this term extends beyond `kept`.
+/// How many bytes the longest known log of this epoch extends beyond `kept`, the end of this member's log.
 fn known_lost_bytes(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, kept: Lsn) -> Option<u64> {
     let leader = ctx.memory.leader_flushed.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     let recorded = ctx.record().written;

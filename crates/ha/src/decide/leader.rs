@@ -1,8 +1,8 @@
 //! The duties of a running leader, in the order in which they become due (§4 steps 8 and 9, §6).
 //!
 //! The leader admits no client until enough standbys of the newest electorate have flushed the first WAL
-//! record of this start, `synchronous_standby_names` is in effect, and the next transaction id has been read
-//! (I13). In a steady state it writes nothing to the API server (L2).
+//! record since its start as primary, `synchronous_standby_names` is in effect, and the next transaction id
+//! has been read (I13). In a steady state it writes nothing to the API server (L2).
 
 use std::collections::BTreeSet;
 
@@ -53,8 +53,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
 }
 
 /// Orders slots and roles for every peer that was heard recently, so that an empty volume can be cloned at
-/// once. A slot for a silent member would only retain WAL. While the gate is closed, members outside the
-/// electorate are postponed for a short time.
+/// once. A slot for a silent member would only retain WAL. While the gate is closed, the slots and roles of
+/// members outside the electorate are postponed for a short time.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -89,11 +89,12 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     }
 }
 
-/// Allows other members to rewind to this leader once its epoch is committed (I12).
+/// Allows other members to rewind to this leader once its epoch is committed, which means that the record has
+/// a `fence_xid` (I12).
 ///
-/// Under `block` the electorate keeps members that must rewind before they can flush anything. If the epoch
-/// cannot be committed without them, they may rewind earlier. This puts their copies at risk, but no
-/// acknowledged commit, and the cluster would otherwise be stuck forever.
+/// Under `whenShort: block` the electorate keeps members that must rewind before they can flush anything. If
+/// the epoch cannot be committed without them, they may rewind earlier. This puts their copies at risk, but
+/// no acknowledged commit, and the cluster would otherwise be stuck forever.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -151,7 +152,8 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     }
 }
 
-/// Whether `block` forbids serving, because the electorate has fewer acks than the user asked for.
+/// Whether `whenShort: block` forbids serving, because the electorate requires fewer acknowledgements than
+/// the user asked for.
 fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let others = settings.electable.iter().filter(|name| **name != ctx.me().name).count();

@@ -62,10 +62,10 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
-/// The token is void if the member sealed itself against that epoch while it waited for the response, because
-/// the seal may count in the next election (I2). The token is also void if the member has already led in that
-/// epoch, as with the token of a lease renewal: when its PostgreSQL went down, the member told its peers to
-/// elect a successor.
+/// The token is void if the member sealed itself against that epoch while it waited for the swap's response,
+/// because the seal may count in the next election (I2). The token is also void if the member has already led
+/// in that epoch, because it told its peers to elect a successor when its PostgreSQL went down. A token from
+/// a lease renewal is such a case.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -75,9 +75,9 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
-/// Whether the fence token may still arrive, because a watch can show a won record before the request is
-/// answered. The member must wait for the token. If it sealed itself, it would have to win again. If it told
-/// its peers to elect a successor, the late token could make it lead beside that successor.
+/// Whether the fence token may still arrive, because a watch can show this member as the leader before its
+/// swap is answered. The member must wait for the token. If it sealed itself, it would have to win again. If
+/// it told its peers to elect a successor, the late token could make it lead beside that successor.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -205,8 +205,8 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::StartPrimary { fence, names });
 }
 
-/// Records that this leader has stopped cleanly without a successor, so that a later life may lead wherever
-/// its volume goes.
+/// Records that this leader has stopped cleanly without a successor, so that a later life with this volume
+/// may lead on any node.
 fn record_clean_stop(ctx: &mut DecisionContext<'_>, since: crate::types::Instant) {
     let said = ctx.record().leader.as_ref().is_none_or(|leader| leader.stopped);
     let alone = ctx.record().current_electorate().is_none_or(|newest| newest.members.is_empty());
@@ -248,8 +248,8 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
         ctx.wake_at(moved_at.after(PROMOTION_TIMEOUT));
         ctx.wait_for(Awaited::Promotion);
         if standby.gate == Gate::Closed && view.route != (Route::Here { epoch }) {
-            // Publish early, because the proxies on the nodes take longer than the rest of the promotion. The
-            // closed gate rejects clients that arrive too soon.
+            // Point the write Service here early, because the nodes' proxies take longer to update than the
+            // rest of the promotion takes. The closed gate rejects clients that arrive too soon.
             ctx.order(RouteAction::Publish { epoch });
         }
         return;
@@ -261,7 +261,8 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     campaign::run_campaign(ctx, standby, Some(why));
 }
 
-/// Promotes this standby, once, and only if its log still ends where it did at the win (§4 steps 6 and 7).
+/// Promotes this standby, once, and only if its log still ends where it did when it was elected (§4 steps 6
+/// and 7).
 fn promote(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     let record = ctx.record();
     if standby.upstream.is_some() || standby.streaming {

@@ -1,4 +1,5 @@
-//! Decides whether this member suspects the recorded leader, and whether enough peers do (§4 steps 1 and 2).
+//! Decides whether this member and enough peers suspect that the recorded leader no longer leads
+//! (§4 steps 1 and 2).
 //!
 //! A suspicion is not binding: the member announces it and withdraws it at the leader's next sign of life. A
 //! member seals itself only when the members that suspect the leader or are sealed could satisfy every

@@ -1,9 +1,9 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. That report alone satisfies the leader's electorates, so a single standby with the
-//! complete log wins at once. Because the successor is named in advance, it can prepare while the leader
-//! stops, and the other standbys let it go first.
+//! shutdown checkpoint. With that report, the election needs no other seal from the leader's electorates, so
+//! a single standby with the complete log wins at once. Because the successor is named in advance, it can
+//! prepare while the leader stops, and the other standbys let it go first.
 //!
 //! A leader does not stop for a requested switchover until a successor is available. If its pod is
 //! terminating, the leader stops even without a successor.
@@ -29,8 +29,8 @@ const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
 /// Chooses the member that the user prefers among those that could take over at once. In quorum mode the
 /// successor must be in the electorate.
 ///
-/// Clients would wait while the successor replays a backlog, so no switchover begins with such a member
-/// unless the leader's pod is terminating.
+/// A member with much WAL left to replay would keep clients waiting, so no switchover to it begins unless the
+/// leader's pod is terminating.
 fn find_successor(ctx: &DecisionContext<'_>, primary: &Primary) -> Option<MemberName> {
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;

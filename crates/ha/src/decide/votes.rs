@@ -8,7 +8,7 @@ use crate::types::{Epoch, MemberId, Position};
 
 use super::context::DecisionContext;
 
-/// The seal report of one member.
+/// What one member has reported: its seal and the end of its log.
 #[derive(Clone, Copy)]
 pub(super) struct Vote {
     pub(super) position: Position,

@@ -15,7 +15,7 @@ use crate::types::Instant;
 /// After this many renewals, the holder removes all other candidates from the list. Those that still run add
 /// themselves again.
 const RENEWALS_PER_CLEANUP: u32 = 60;
-/// A candidate waits for at most this many better candidates.
+/// A candidate lets at most this many candidates of higher priority go first.
 const MAX_RANK: u32 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,7 +83,8 @@ pub struct Candidate {
 
 impl Candidate {
     /// A candidate that has seen nothing. `me` must be unique to this start of the process: two lives of one
-    /// pod are two candidates. By default its name is `me`, its priority is 1, and it does not list itself.
+    /// pod are two candidates. By default its name is `me`, its priority is 1, and it does not add itself to
+    /// the Lease's list of candidates.
     pub fn new(me: impl Into<String>, times: Times) -> Self {
         let me = me.into();
         Self {
@@ -195,8 +196,9 @@ impl Candidate {
     }
 
     /// Creates the missing Lease. A leader recreates it with its own term. Any other candidate creates it
-    /// without a holder, because the Lease may just have been deleted under a holder that still acts. That
-    /// candidate then waits for one TTL. An unchanged version proves that nobody took the Lease meanwhile.
+    /// without a holder, because the Lease may just have been deleted while its holder still acts. The
+    /// creator then waits for one TTL before it takes the Lease. An unchanged version proves that nobody took
+    /// the Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -416,7 +418,8 @@ impl Candidate {
         }
     }
 
-    /// The request that removes this candidate from the list, for a clean exit without the Lease.
+    /// The request that removes this candidate from the list, for the clean exit of a candidate that does not
+    /// hold the Lease.
     pub fn withdraw(&self) -> Option<Request> {
         let LeaseState::Record { record, .. } = &self.known else { return None };
         let mut content = record.content.clone();

@@ -10,7 +10,8 @@ use crate::types::{Instant, Version};
 pub struct Candidacy {
     /// The name that applications see.
     pub name: String,
-    /// A higher priority takes a free Lease sooner. Never 0, because such candidates are not listed.
+    /// A candidate with a higher priority takes a free Lease sooner. Never 0, because candidates with
+    /// priority 0 have no entry.
     pub priority: u32,
 }
 
@@ -21,7 +22,8 @@ pub struct Content {
     pub holder: Option<String>,
     /// The epoch of the last term; `None` if no candidate of this protocol has held the Lease.
     pub epoch: Option<u64>,
-    /// Changes with each renewal. Other candidates only test it for equality, together with holder and epoch.
+    /// Changes with each renewal. Other candidates only check whether this value, the holder or the epoch has
+    /// changed.
     pub renewal: u64,
     /// How long the holder must be silent before another candidate may take over.
     pub ttl: Option<Duration>,

@@ -371,7 +371,7 @@ fn a_leader_makes_a_deleted_lease_again_in_its_own_term() {
     assert_eq!((content.holder.as_deref(), content.epoch), (Some("a"), Some(5)));
 }
 
-/// If two attempts had the same stamp, a candidate that saw the first would miss the second renewal.
+/// If two attempts wrote the same `renewal` count, a candidate that saw the first would miss the second.
 #[test]
 fn each_attempt_is_another_renewal() {
     let mut one = leading(0);

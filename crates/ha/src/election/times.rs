@@ -38,8 +38,9 @@ impl Times {
     pub const SHORTEST: Duration = Duration::from_secs(1);
     pub const LONGEST: Duration = Duration::from_secs(3600);
 
-    /// Derives the times from a TTL: a renewal every 1/3 of it, a call timeout of 1/6, and a deadline at 4/5.
-    /// The deadline is safe with clocks that run 10 % fast or slow, because 0.8 / 0.9 < 1 / 1.1.
+    /// Derives the times from a TTL: a renewal every 1/3 of it, a call timeout of 1/6, and a deadline at 4/5,
+    /// after which a holder that could not renew stops acting. The deadline is safe with clocks that run 10 %
+    /// fast or slow, because 0.8 / 0.9 < 1 / 1.1.
     ///
     /// # Errors
     ///
@@ -98,7 +99,7 @@ impl Times {
         self.call
     }
 
-    /// How long each candidate waits for the next better one.
+    /// How long a candidate delays its attempt to take the Lease for each candidate with a higher priority.
     pub(super) fn stagger(&self) -> Duration {
         (self.ttl / 50).min(Duration::from_millis(100))
     }

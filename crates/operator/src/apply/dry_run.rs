@@ -60,7 +60,7 @@ async fn find_pod_refusal(
     match error.class() {
         // The API server checks for a name conflict only after admission, so the pod was admitted.
         ErrorClass::AlreadyExists => Ok(None),
-        // An older chart or a custom Role may lack the right to create pods. That must not block changes.
+        // An older chart or a custom Role may not let the operator create pods. That must not block changes.
         ErrorClass::Denied if why.contains(" cannot create resource ") => {
             tracing::warn!(why, "skipping the dry run of the new pod: the operator may not create pods");
             Ok(None)

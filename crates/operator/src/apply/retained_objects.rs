@@ -1,4 +1,4 @@
-//! Patches the metadata of objects that outlive their cluster and that others create or write.
+//! Patches the metadata of objects that outlive their cluster but are not written by the operator alone.
 //!
 //! Kubernetes creates the volume claims and members write the record, so the operator only adds its
 //! annotations to both. Users choose a password by creating its Secret before the cluster, so the operator
@@ -59,8 +59,8 @@ pub(super) async fn adopt_secrets(
     Ok(())
 }
 
-/// Whether a Secret has no owner and contains only a password for this user. Any other Secret may belong to
-/// an application, so its entries must not be overwritten.
+/// Whether a Secret has no owner and contains only a password and, optionally, this user's name. Any other
+/// Secret may belong to an application, so its entries must not be overwritten.
 fn is_made_for(secret: &Secret, user: &str) -> bool {
     let belongs_to_nobody =
         secret.owner_references().is_empty() && !secret.labels().contains_key(labels::CLUSTER);

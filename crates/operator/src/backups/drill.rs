@@ -72,8 +72,8 @@ pub(super) async fn continue_drill(
     }
 }
 
-/// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease. The drill
-/// would otherwise adopt that data and later delete it.
+/// Creates the temporary cluster, unless a former cluster of that name has left volumes or a Lease, which the
+/// drill would adopt and later delete.
 async fn create_temporary(
     context: &BackupsContext,
     cluster: &PostgresCluster,

@@ -107,7 +107,8 @@ pub async fn reconcile_backups(
     }
     let BackupPlan { requests, statuses, missing, outdated } = make_plan(&cluster, objects);
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
-    // Write statuses first, because the leader forgets a failure as soon as the request is withdrawn.
+    // Write the statuses before the list of requests, because the leader forgets a failed backup as soon as
+    // its request leaves that list.
     for (object, status) in &statuses {
         write_status(calls, object, status).await?;
     }

@@ -22,7 +22,7 @@ use crate::validate::cluster::ValidatedCluster;
 /// of the generated Secret.
 pub fn settings(cluster: &ValidatedCluster) -> Option<Backup> {
     let mut backup = cluster.spec.backup.clone()?;
-    // The operator runs the drills, so members do not need this field.
+    // The operator runs the restore drills, so members do not need this field.
     backup.restore_drill = None;
     for repository in &mut backup.repositories {
         repository.encryption_secret.get_or_insert_with(|| names::backup_key_secret(&cluster.name));

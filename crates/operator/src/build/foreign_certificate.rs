@@ -18,7 +18,7 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// A certificate that expires sooner is refused, so that there is time to replace it before it expires.
+/// A certificate with less validity left is refused, so that there is time to replace it before it expires.
 const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_mins(10);
 
 struct ForeignCertificate {

@@ -10,7 +10,8 @@ use crate::validate::cluster::ValidatedCluster;
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
 /// When Argo CD tracks by label, it assigns an ownerless object to the application named in the label
-/// `app.kubernetes.io/instance`. That label holds the cluster's name, which often equals an application's.
+/// `app.kubernetes.io/instance`. That label holds the cluster's name, which often equals the name of an Argo
+/// CD application.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),

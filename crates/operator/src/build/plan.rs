@@ -30,7 +30,7 @@ pub struct ClusterPlan {
     pub replicas: u32,
     pub instructions: MemberInstructions,
     pub delete: Option<PodDeletion>,
-    /// Name and UID of a claim to delete before the pod in `delete` (K14).
+    /// Name and UID of a volume claim to delete before the pod in `delete` (K14).
     pub delete_claim: Option<(String, String)>,
     /// A member whose replacement is needed but blocked, and why.
     pub held: Option<(String, String)>,
@@ -55,7 +55,7 @@ impl ClusterPlan {
         self.held = Some((pod, why));
     }
 
-    /// The pods that the members' Role must name, including those about to be created or removed (K17).
+    /// The pods that the members' RBAC Role must name, including those about to be created or removed (K17).
     pub fn role_pods(&self, facts: &ClusterFacts) -> BTreeSet<String> {
         let most = self.replicas.max(facts.instances).max(facts.replicas.unwrap_or_default());
         facts.pod_names(0..most).chain(self.instructions.members.iter().cloned()).collect()
@@ -85,8 +85,8 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
     // With `whenShort: block`, a leader never drops its last electable standby. So to shrink the cluster to
-    // one member, the leaving standbys are marked unelectable. The exception is a leader that accepts no
-    // writes: it may have failed, so ready standbys stay electable.
+    // one member, the leaving standbys are marked unelectable. But if the leader accepts no writes, it may
+    // have failed, so they stay electable as long as one of them is ready.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))

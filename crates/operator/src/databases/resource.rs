@@ -83,7 +83,8 @@ impl ResourceRefusal {
 pub(super) struct RequestedNames(HashMap<(Kind, String), String>);
 
 impl RequestedNames {
-    /// Refuses a disallowed namespace, a reserved or taken name, and any resource once the list is full.
+    /// Records the resource's name. Refuses a disallowed namespace, a reserved or taken name, and any
+    /// resource after the first `Applied::MOST`.
     pub(super) fn check(
         &mut self,
         cluster: &PostgresCluster,

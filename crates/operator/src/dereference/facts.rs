@@ -1,4 +1,5 @@
-//! Condenses the observed objects into facts about the members. The plan is based on these facts alone.
+//! Condenses the observed objects into facts about the members. The operator plans its changes from these
+//! facts alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +58,8 @@ pub struct ClusterFacts {
     pub certificates: BTreeMap<String, Option<String>>,
     /// Zones of the members' nodes, as far as the operator may read them.
     pub zones: BTreeMap<String, String>,
-    /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, a template
-    /// that was rolled back is tried again.
+    /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, the
+    /// operator tries a pod template again that it had rolled back.
     pub references: String,
 }
 

@@ -34,7 +34,7 @@ pub struct ObservedObjects {
     pub app: Option<Secret>,
     /// The Secrets that only some specs need, by name: those of `spec.tls` and of a volume repository.
     pub named_secrets: BTreeMap<String, Secret>,
-    /// The cluster that `bootstrap.restore.cluster` names. It is only read until there is data.
+    /// The cluster that `bootstrap.restore.cluster` names. It is read only while this cluster has no data.
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
@@ -45,9 +45,11 @@ pub struct ObservedObjects {
     pub warnings: BTreeMap<String, String>,
     /// The resourceVersions of the ConfigMaps and Secrets that `spec.podTemplate` refers to.
     pub references: String,
-    /// The ConfigMap in which the operator stores pod templates and choices. Members cannot write it.
+    /// The ConfigMap in which the operator stores pod templates, and the values that it chose for omitted
+    /// fields of the spec. Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The members' settings. They are read only if no choices are stored or `spec.instances` is 0.
+    /// The members' settings. They are read only if `templates` holds no chosen values, or `spec.instances`
+    /// is 0.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,

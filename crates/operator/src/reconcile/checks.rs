@@ -1,4 +1,4 @@
-//! The checks before the five steps. Each can end or postpone a reconciliation.
+//! The checks at the start of a cluster's reconciliation. Each can end or postpone it.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -66,8 +66,9 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record if all members send their copies. `Continue(Some(why))` means that this failed, and
-/// `why` goes into the status. `Continue(None)` means that the record is not lost.
+/// Restores a lost record if all members send their copies. `Continue(Some(why))` means that the record is
+/// lost and could not be restored, and `why` goes into the status. `Continue(None)` means that the record is
+/// not lost.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,

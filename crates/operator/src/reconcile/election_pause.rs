@@ -2,7 +2,7 @@
 //!
 //! A change of leader triggers several reconciliations. Their API requests would delay the members' own
 //! requests, and with them the clients. Members need nothing from the operator for an election. Each election
-//! causes only one pause, so that the status is updated if the election takes longer.
+//! causes only one pause, so that the status is still updated during a long election.
 //! `tests/operator/tests/api_server/slices.rs` measures the pause.
 
 use std::{
@@ -17,10 +17,11 @@ use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
 /// Most elections are shorter than this. The kubelet also needs this long to stop a force-deleted pod.
 ///
-/// The pause also delays emptying that pod's EndpointSlice (K3), which helps clients. Until the pod has
-/// stopped, its address refuses connections and clients retry immediately. A Service without endpoints is
-/// slower: Linux rejects connections to it with ICMP errors, and soon limits those to one per second and
-/// client. After the pause, the slice is emptied unless the new leader has already rewritten it.
+/// The pause also keeps the operator from emptying the EndpointSlice that points to a force-deleted leader
+/// (K3). That delay helps clients. Until the pod has stopped, its address refuses connections and clients
+/// retry immediately. A Service without endpoints is slower: Linux rejects connections to it with ICMP
+/// errors, and soon limits those to one per second and client. After the pause, the slice is emptied unless
+/// the new leader has already rewritten it.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.

@@ -6,7 +6,7 @@ use kubernetes::conditions::WantedCondition;
 use super::inputs::StatusInputs;
 use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
 
-/// This condition exists only while the roll-out of a new default image is postponed.
+/// `UpdateWaiting` exists only while the roll-out of a new default image is postponed.
 pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let postponed = inputs.image.postponed.as_ref()?;
     let message = format!(

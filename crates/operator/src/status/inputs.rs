@@ -1,4 +1,5 @@
-//! Collects the results of steps 1 to 4 that the status reports.
+//! Collects what the status reports from the earlier steps of a reconciliation: dereference, validate, build
+//! and apply.
 
 use api::{MemberStatus, Pinned, conditions::reasons};
 
@@ -24,7 +25,8 @@ pub struct StatusInputs<'a> {
     /// Why a lost record was not restored.
     pub lost_record: Option<String>,
     pub image: ImageReport,
-    /// Why the superuser logs in over the network although the spec does not say so: reason and message.
+    /// Why the superuser can log in over the network although the spec does not ask for it: reason and
+    /// message.
     pub superuser: Option<(&'static str, String)>,
     /// What a rotation of the certificate authority does or waits for.
     pub rotation: Option<String>,

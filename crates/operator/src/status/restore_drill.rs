@@ -1,4 +1,4 @@
-//! The condition `RestoreDrillPassed`.
+//! The condition `RestoreDrillPassed`. A drill is a periodic trial restore into a temporary cluster.
 
 use api::{
     LastDrill,

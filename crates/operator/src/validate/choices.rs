@@ -34,8 +34,9 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // Forget the operator's former image once every member has run with `spec.image`. Removing
-        // `spec.image` restores the former image until then, and selects the newest default afterwards.
+        // Once every member has run with `spec.image`, forget the image that the operator chose earlier. If a
+        // user removes `spec.image` before that point, the earlier image returns. After that point, the
+        // newest default is used.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -86,7 +87,8 @@ pub fn choose(
 }
 
 /// The lowest agent revision that supports this spec. Members with an older agent are replaced.
-/// `postgres.superuserLogin` does not count: a condition asks the user to replace the members instead.
+/// `postgres.superuserLogin` also needs a newer agent, but is left out here: a condition asks the user to
+/// replace the members instead.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }

@@ -2,7 +2,8 @@
 //!
 //! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum is refused, because
 //! it would get every member killed under load. `work_mem` and `maintenance_work_mem` limit operations that
-//! may never run, so each counts once, and only for the default request and the small-node warning.
+//! may never run, so they do not count against the limit. Each counts once in the default memory request, and
+//! in the warning about a node with too little memory.
 //!
 //! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. A
 //! parameter value that cannot be parsed counts as the default, because PostgreSQL validates it later.

@@ -19,7 +19,8 @@ fn pod(uid: &str, node: Option<&str>) -> Value {
         "status": {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": scheduled}]}})
 }
 
-/// The API server's objects right before the deletion, and its status code for the deletion.
+/// The API server's objects right before the deletion, and the status code with which it answers the
+/// deletion.
 struct ServerState {
     epoch: u64,
     pod: Option<Value>,

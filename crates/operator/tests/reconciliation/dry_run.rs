@@ -35,7 +35,7 @@ fn assert_only_dry_runs(requests: &RequestLog, count: usize) {
     assert!(uris.len() == count && uris.iter().all(|uri| uri.contains("dryRun=All")), "{uris:?}");
 }
 
-/// A settled cluster whose last good template is that of the minimal manifest.
+/// A cluster that has finished rolling out the pod template of the minimal spec.
 fn at_rest() -> ObservedObjects {
     let pods = vec![parse(json!({"metadata": {"name": "pg-2", "uid": "u"}}))];
     let mut objects = ObservedObjects { pods, ..rolled_out(&accepted("")) };

@@ -138,7 +138,8 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the template `remembered` is trusted while members run with `running`.
+/// Whether the operator keeps `remembered` as the last good pod template, the target of a rollback, while the
+/// members run with the template `running`.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

@@ -38,8 +38,8 @@ use serde_json::Value;
 const IMMUTABLE: [&str; 4] =
     ["/spec/serviceName", "/spec/podManagementPolicy", "/spec/selector", "/spec/volumeClaimTemplates"];
 
-/// Validates a released version's cluster with a newer operator that has the same PostgreSQL images. A
-/// compromised member has forged `status.pinned`.
+/// Validates the cluster in `folder` as a newer operator with the same PostgreSQL images would. First forges
+/// the version and images in `status.pinned`, as a compromised member could.
 fn found(folder: &Path) -> ValidatedCluster {
     let mut cluster: PostgresCluster = read(&folder.join("postgrescluster.json"));
     let defaults = Defaults { major: 18, agent_image: "newer".to_owned(), ..defaults() };

@@ -238,7 +238,8 @@ fn k10_clients_have_time_to_read_the_new_authority() {
     world.request_rotation("now");
     world.reconcile();
     world.reconcile();
-    // The time for clients begins when every member trusts the authority, not when it was created.
+    // Clients get two minutes to read the new authority. That time begins when every member trusts it, not
+    // when it is created.
     world.now += SignedDuration::from_hours(1);
     world.reload_all();
     assert_eq!(world.published_at(), None);

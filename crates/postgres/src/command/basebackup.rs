@@ -1,8 +1,8 @@
 //! Clones a running server with `pg_basebackup`.
 //!
 //! The clone is written to a temporary directory, flushed and then renamed, so that a data directory is never
-//! incomplete (I3). A clone reports flush positions, so it must not use the member's application name, or it
-//! would count as a synchronous standby (P14). Tested by `tests/servers/lifecycle.rs`, too.
+//! incomplete (I3). `pg_basebackup` must not use the member's application name: it reports flush positions,
+//! so it would count as a synchronous standby (P14). Tested by `tests/servers/lifecycle.rs`, too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -68,7 +68,8 @@ pub async fn fetch_clone(
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
     let sample = |pid| match (copied.load(Ordering::Relaxed), total.load(Ordering::Relaxed)) {
         (0, _) => Sample { position: Some(0), patience: patience * STARTUP_PATIENCE_FACTOR },
-        // Leave out the program's child, which keeps receiving WAL even if the copy has stalled.
+        // Progress is measured as CPU time. Leave out the child of `pg_basebackup`, which keeps receiving WAL
+        // even if the copy has stalled.
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
@@ -145,7 +146,7 @@ pub async fn remove_replaced_tables(layout: &Layout) -> Result<(), DurableError>
     .await
 }
 
-/// Removes a data directory without diverged WAL. The directory is renamed first, so that a crash never
+/// Removes a data directory that has no diverged WAL. The directory is renamed first, so that a crash never
 /// leaves a half-removed data directory. The next call removes what a crash left under the new name.
 pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
     let (data, replaced) = (layout.data(), layout.replaced_data());

@@ -116,7 +116,8 @@ pub async fn rewind(
 
     let mut found = Rewound::From { diverged: None };
     let mut touched = false;
-    // The sample also covers the single-user server that `pg_rewind` starts for crash recovery.
+    // Progress is measured as CPU time, including that of the single-user server that `pg_rewind` starts for
+    // crash recovery.
     let sample = |pid| Sample::of_program(pid, patience);
     let ran = PgProgram::new(binaries.program("pg_rewind"))
         .option("--target-pgdata", layout.data())

@@ -360,7 +360,7 @@ fn parse_record(line: &str, segment: SegmentSize) -> Option<WalRecord> {
     let description = rest.split_once("desc: ").map_or("", |(_, d)| d).to_owned();
     let manager = manager.trim().to_owned();
     let mut end = segment.record_end(start, length);
-    // After a switch, the rest of the segment is padding.
+    // After a segment switch, the rest of the segment is padding.
     if manager == "XLOG" && description.starts_with("SWITCH") {
         end = Lsn(end.0.next_multiple_of(segment.bytes()));
     }

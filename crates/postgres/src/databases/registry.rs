@@ -1,4 +1,5 @@
-//! Records which role or database belongs to which resource, as JSON in the comment on a `NOLOGIN` role.
+//! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
+//! is JSON in the comment on a `NOLOGIN` role.
 //!
 //! This comment is replicated, and changes in the same transaction as the objects. Other places do not fit:
 //! comments on the objects belong to users, and a table would show up in users' dumps. `pg_dumpall` copies
@@ -43,13 +44,14 @@ pub(super) struct RegistryEntry {
     /// The memberships that were granted for the resource.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
-    /// The owner whose future tables `grants` cover. Without grants, the database's intended owner.
+    /// The database's owner when `grants` were applied, because they also cover the tables that this role
+    /// creates later. If `grants` is empty, the owner that the resource asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) grants: BTreeMap<String, Access>,
-    /// For each extension, the number of attempts in a row to create it that had no outcome, probably because
+    /// For each extension, how many times in a row its creation began but never ended, probably because
     /// PostgreSQL crashed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) begun: BTreeMap<String, u8>,

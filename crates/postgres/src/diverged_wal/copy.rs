@@ -1,7 +1,8 @@
-//! Copies diverged WAL into a directory of its own, and lists such directories.
+//! Copies diverged WAL into a directory of its own, and lists such directories. WAL has diverged if it lies
+//! after the fork, the position where the leader's history branches off from this member's.
 //!
-//! A copy is written to a hidden directory. Each file is flushed, the manifest is written last, and one
-//! rename completes the copy. So a directory with its final name is always complete.
+//! A copy is written to a hidden directory. Each file is flushed, the manifest (the list of files) is written
+//! last, and one rename completes the copy. So a directory with its final name is always complete.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, FileType};

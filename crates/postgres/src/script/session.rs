@@ -1,4 +1,4 @@
-//! Runs a script as the superuser in one database.
+//! Runs a user's SQL script as the superuser in one database.
 //!
 //! `tokio-postgres` can log statements and notices, which may contain passwords, so this session speaks the
 //! wire protocol itself. The script runs with the settings of its database, except those that would cancel a

@@ -61,7 +61,7 @@ pub struct ObservedPrimary {
     /// The start time of the postmaster in Unix microseconds.
     pub started: i64,
     pub timeline: Timeline,
-    /// The control file's timeline (P22).
+    /// The control file's timeline, which lags after a promotion until the first checkpoint (P22).
     pub control_timeline: Timeline,
     pub flushed: Lsn,
     /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (rule 7a).

@@ -2,9 +2,9 @@
 //! locale and time zone.
 //!
 //! [`super::ServerSettings::write`] replaces that file, so the values are kept in another file of the data
-//! directory. Clones and rewinds copy it, so that all members have the same values. An older data directory
-//! without this file keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)` were built with
-//! them (decision 31). Tested by `tests/servers/stock.rs`, too.
+//! directory. Clones and rewinds copy that second file, so that all members have the same values. An older
+//! data directory that lacks it keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)` were
+//! built with those defaults (decision 31). Tested by `tests/servers/stock.rs`, too.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub(crate) fn keep(data: &Path) -> Result<(), DurableError> {
     durable::write(&data.join(FILE), only_choices(&written).as_bytes(), 0o600)
 }
 
-/// The lines for `postgresql.conf`, before those of the user; empty if the data directory has no such file.
+/// The kept lines, which go into `postgresql.conf` before the user's. Empty if [`FILE`] does not exist.
 pub(super) fn lines(data: &Path) -> Result<String, DurableError> {
     let path = data.join(FILE);
     if !path.exists() {

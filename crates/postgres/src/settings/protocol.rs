@@ -1,7 +1,8 @@
 //! Renders `postgresql.auto.conf`, which has the parameters on which the protocol relies (§2).
 //!
-//! `synchronous_standby_names` is empty only if the leader is known to be alone. There is no
-//! `restore_command`, because it could delay a promotion (P17). Tested by `tests/servers/settings.rs`, too.
+//! `synchronous_standby_names` is empty only if the leader is known to need no standby for its commits. There
+//! is no `restore_command`, because it could delay a promotion (P17). Tested by `tests/servers/settings.rs`,
+//! too.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,8 +33,8 @@ pub enum ArchiveMode {
     /// This `archive_command` archives them. It also runs on standbys, which may have to archive segments
     /// that a failed leader did not archive (B3).
     Command(String),
-    /// Segments stay in `pg_wal` until archiving resumes. Used during a stop, which a slow command would
-    /// delay (P17).
+    /// Segments stay in `pg_wal` until archiving resumes. Used while PostgreSQL stops, because a slow
+    /// `archive_command` would delay the stop (P17).
     Held,
 }
 

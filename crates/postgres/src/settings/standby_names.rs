@@ -1,7 +1,7 @@
 //! Renders `synchronous_standby_names`.
 //!
-//! The value is empty only if the leader is known to be alone, because an empty value acknowledges every
-//! waiting commit (P5, I7). Tested by `tests/servers/standby_names.rs`, too.
+//! An empty value acknowledges every waiting commit, so it is used only if the leader is known to be alone
+//! (P5, I7). Tested by `tests/servers/standby_names.rs`, too.
 
 use ha::Names;
 

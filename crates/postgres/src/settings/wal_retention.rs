@@ -26,7 +26,7 @@ impl WalRetention {
     /// Computes the limits for a volume of `size` bytes, of which `room` bytes are not taken by data. The WAL
     /// between two checkpoints may take a tenth of the volume, but at most a quarter of `room`. The WAL for
     /// absent standbys may take a fifth of the volume, but at most half of `room`. `pg_wal` exceeds the sum
-    /// only while checkpoints fall behind the writes.
+    /// of both limits only while checkpoints fall behind the writes.
     pub fn of_volume(size: u64, room: u64, segment: SegmentSize) -> Self {
         // PostgreSQL needs at least two segments to start.
         let least = 2 * segment.bytes();

@@ -3,13 +3,13 @@
 //! PostgreSQL promotes to the first timeline id that has no history file. So this module writes a history
 //! file for every missing id from the current timeline + 1 to T − 1. Each one has the history of the current
 //! timeline and a fork at the end of the member's WAL. The member's promise must list the files before they
-//! are written. Unless the promotion to T has completed, they must be removed before the server starts or
-//! streams again. Tested by `tests/servers/lifecycle.rs`, too.
+//! are written. Unless the promotion to T has completed, the files must be removed before the server starts
+//! or streams again. Tested by `tests/servers/lifecycle.rs`, too.
 //!
 //! If the startup process notices the files before the promotion, the highest planted timeline becomes the
 //! parent of T. A lagging standby then streams its last segment from that timeline's file. So the highest id
 //! also gets a copy of the last segment. The files are written from the highest id down, so that the startup
-//! process cannot pick a lower one. `tests/differential` tests this on real servers.
+//! process cannot pick a planted timeline below the highest. `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -127,7 +127,8 @@ fn segments(wal: &Path) -> Result<Vec<(SegmentSize, String)>, PlantError> {
 /// timelines.
 pub fn remove(wal: &Path, planted: &[Timeline]) -> Result<(), PlantError> {
     // Remove the history files before the segment, so that a startup process never finds the highest planted
-    // timeline without its segment. Start at the lowest id, so that it cannot pick a lower one.
+    // timeline without its segment. Start at the lowest id: that process stops searching at the first missing
+    // id, so it never picks a planted timeline below the highest.
     for timeline in planted {
         durable::remove(&wal.join(file_name(*timeline)))?;
     }

@@ -9,8 +9,8 @@ use postgres::settings::GateState;
 
 use crate::common::{PgLab, PgMember, TIMEOUT, TestQueries, each_major};
 
-/// Starts a server with a closed gate. The application has a table in a schema that only the database's
-/// `search_path` names.
+/// Starts a server with a closed gate. The application has a table in the schema `shop`, which queries find
+/// only through the database's own `search_path`.
 async fn restored(lab: &Arc<PgLab>) -> PgMember {
     let mut member = PgMember::new(lab, 1);
     member.settings.hba.gate = GateState::Closed;

@@ -1,5 +1,5 @@
-//! Tests that the roles and databases of resources are created once, are adopted only if that is allowed, and
-//! keep users' changes by SQL.
+//! Tests the roles and databases that resources (PostgresRoles and PostgresDatabases) ask for. They are
+//! created once, existing ones are adopted only if that is allowed, and changes that users make by SQL stay.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

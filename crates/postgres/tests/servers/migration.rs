@@ -9,7 +9,7 @@ use postgres::passwords::{self, Account};
 use crate::common::{PgLab, PgMember, TIMEOUT, any_of, each_major};
 use crate::stock::Stock;
 
-/// The test runs this page's `sh` blocks in order. They expect the two servers in `OLD` and `NEW`.
+/// The test runs this page's `sh` blocks in order. They expect connection strings in `$OLD` and `$NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("migration/source.sql");
 

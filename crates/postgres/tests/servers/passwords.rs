@@ -10,7 +10,8 @@ use crate::common::{PgMember, ShutdownMode, TestQueries, each_major, promote};
 
 const APP: Account<'static> = Account::Application("app");
 
-/// Creates the application and applies the Secret's password, as a new leader does. True if it wrote.
+/// Creates the application's role and database and applies the Secret's password, as a new leader does.
+/// Returns whether anything changed.
 async fn provision(session: &Session, password: &str) -> bool {
     let application = Application { owner: "app".to_owned(), database: "shop".to_owned() };
     let made = ensure_application(session, &application, password).await.unwrap();
@@ -63,7 +64,8 @@ each_major!(a_secret_can_adopt_a_password_that_was_set_by_sql, async |lab| {
 each_major!(a_role_without_a_marker_keeps_its_password, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;
-    // Simulate a role from an older release, which had no marker roles.
+    // A marker role stores the password that was last applied from the Secret. Simulate an older release,
+    // which created no marker role.
     let released = "CREATE ROLE app LOGIN PASSWORD 'by SQL'";
     session.sql(released).await;
     session.sql("CREATE DATABASE shop OWNER app").await;

@@ -51,8 +51,8 @@ async fn frozen(lab: &Arc<PgLab>, statements: &str) -> FrozenCluster {
     FrozenCluster { one, two, three, good, frozen }
 }
 
-// The agent's stop relies on this behavior: it watches the walsenders and the control file, and then kills
-// the remaining processes (`crates/agent/src/driver/act/stop.rs`).
+// The agent's stop relies on the behavior that the next test shows. The agent watches the walsenders and the
+// control file, and then kills the remaining processes (`crates/agent/src/driver/act/stop.rs`).
 each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended, async |lab| {
     let FrozenCluster { mut one, mut two, good, frozen, three: _three } =
         frozen(&lab, "CREATE TABLE public.t (x int)").await;

@@ -183,7 +183,7 @@ each_major!(p19_a_standby_with_too_low_values_restarts_with_those_of_its_log, as
     let control = two.control().await;
     let floors = postgres::settings::floors(&control, &two.settings.user.effective(), lab.binaries.major());
     assert_eq!(floors, BTreeMap::from(higher.clone()));
-    // The standby does not start if any one of the floors is missing.
+    // The floors are the values that the standby's WAL requires. It does not start if any one is left out.
     for (name, value) in higher {
         two.settings.protocol.floors = floors.clone();
         two.settings.protocol.floors.remove(&name);

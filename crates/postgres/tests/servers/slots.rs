@@ -58,7 +58,8 @@ each_major!(wal_stays_within_its_limit_while_a_standby_is_away, async |lab| {
         most = most.max(wal_bytes(&one.layout).unwrap());
     }
     println!("{} MiB of WAL at the most", most / MIB);
-    // The test does not wait for checkpoints, so allow the WAL of one more checkpoint interval.
+    // Only checkpoints remove WAL, and the test does not wait for them. So allow the retention limit plus the
+    // WAL of one checkpoint interval.
     assert!(most < VOLUME / 2, "{} MiB", most / MIB);
 
     session.sql("CHECKPOINT").await;

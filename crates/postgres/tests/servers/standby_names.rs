@@ -1,4 +1,5 @@
-//! Tests that standby names count as in effect only once a commit is seen waiting (P4, P5, rule 7a).
+//! Tests that a new value of `synchronous_standby_names` counts as in effect only once a commit is seen
+//! waiting for a standby (P4, P5, rule 7a).
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The bare pair: two servers without agents, on copies of the members' directories and at other addresses.
+//! The bare pair: a primary and a standby without agents, as the baseline for the agents' overhead. They run
+//! on copies of two members' volumes, at addresses of their own.
 
 use std::fs::File;
 use std::net::Ipv4Addr;

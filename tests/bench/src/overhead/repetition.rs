@@ -1,4 +1,7 @@
-//! One repetition: runs pgbench on both primaries in turns, then measures the idle processes.
+//! One repetition of the benchmark of the agents' overhead.
+//!
+//! It compares two pairs of primary and standby: one with agents, and a "bare" one without. It runs pgbench
+//! on the two primaries in turns, then measures the idle processes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -38,7 +41,7 @@ pub(super) struct OverheadResult {
     pub(super) at: String,
     #[serde(flatten)]
     pub(super) settings: OverheadSettings,
-    /// Whether the pair with agents got the first slice of load.
+    /// Whether pgbench ran on the pair with agents first.
     pub(super) agents_first: bool,
     /// This field and `bare` have one entry per number of clients.
     pub(super) agents: Vec<LoadResult>,

@@ -108,7 +108,8 @@ impl MeasuredOperator {
             .await
     }
 
-    /// The time from the operator's start until it applied every cluster's StatefulSet (applied last).
+    /// The time from the operator's start until it has applied every cluster's StatefulSet, which is the last
+    /// object that it applies for a cluster.
     pub(super) async fn wait_until_applied(&self, clusters: u32) -> Result<Duration> {
         let timeout = HANG_TIMEOUT + Duration::from_secs(u64::from(clusters) * 2);
         self.until("to apply everything", timeout, |metrics| {

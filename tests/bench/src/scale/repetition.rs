@@ -1,4 +1,5 @@
-//! One repetition: measures a new operator during its first reconciles, while idle, and during edits.
+//! One repetition of the benchmark with many clusters: starts the operator, and measures it during its first
+//! reconciles, while idle, and during edits of the clusters.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,6 @@
-//! Renders the results as a Markdown table. Each number of clusters gets the median and the worst repetition,
-//! and the latency percentiles of all its edits.
+//! Renders the results of the operator's scale benchmark as a Markdown table. For each number of clusters, it
+//! shows the median and the worst value of the repetitions, and percentiles of the time until an edit of the
+//! spec reaches the agents' ConfigMap.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -138,7 +138,7 @@ impl WriteArguments {
                 let journal = self.options.journal(&prefix, kind.mode, host, &self.table, workload)?;
                 journals.push(journal.clone());
                 let plan = WriterStatements::new(journal.identity.clone(), self.isolation, dialect);
-                // Only `Rows` runs concurrently: the checks of other workloads need attempts in order.
+                // Only attempts of `Rows` may overlap: the checks of other workloads need them in order.
                 let at_once =
                     if kind.workload == Workload::Rows { usize::from(self.fresh_at_once) } else { 1 };
                 let connector = kind.connector.clone();

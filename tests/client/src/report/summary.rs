@@ -1,4 +1,4 @@
-//! Statistics that are computed from a log alone, without the database.
+//! Statistics for a window of time, computed only from the test client's log of its write or read attempts.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(crate) struct Summary {
     pub(crate) failures: BTreeMap<String, u64>,
     /// The number of failures by SQLSTATE. The key `-` counts failures without one.
     pub(crate) sqlstates: BTreeMap<String, u64>,
-    /// For a reader: the number of responses from a server that was not in recovery.
+    /// For a log of reads: the number of responses from a server that was not in recovery.
     pub(crate) from_primary: u64,
 }
 

@@ -1,5 +1,6 @@
-//! Checks lists. Every position must hold exactly one append, and an acknowledged append must be at the
-//! acknowledged position. If append A was acknowledged before B began, A must precede B.
+//! Checks the workload in which writers append to lists in the database. Every position of a list must hold
+//! exactly one append, and an acknowledged append must be at the acknowledged position. If append A was
+//! acknowledged before B began, A must precede B.
 //!
 //! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take
 //! effect at any time after it began, so no position in the list is too late for it.
@@ -23,7 +24,8 @@ pub(crate) struct StoredAppend {
     pub(crate) n: i64,
 }
 
-/// Compares logs of one table with its appends and its list lengths by ID.
+/// Compares the writers' logs with what the database holds: the appends (`entries`), and the length of each
+/// list by its ID (`lengths`).
 ///
 /// Times of different logs are compared only where they are more than `skew` microseconds apart.
 pub(crate) fn compare(

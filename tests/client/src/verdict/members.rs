@@ -17,8 +17,9 @@ use crate::outcome::AttemptOutcome;
 
 /// The period in which a member was certainly active.
 ///
-/// An event is an acknowledgment or an observation. Its exact time between request and response is unknown,
-/// so the span runs from the earliest response to the latest request.
+/// The evidence is a series of events: the member acknowledged a write, or was observed as a primary. An
+/// event happened at an unknown time between its request and its response, so the span runs from the earliest
+/// response to the latest request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first_ended: u64,
@@ -78,7 +79,7 @@ type Spans = BTreeMap<u32, BTreeMap<SocketAddr, Span>>;
 
 /// Checks all logs together, and counts each stale acknowledgment in the verdict of its log.
 ///
-/// Times of different logs are compared only where they are more than `skew` microseconds apart.
+/// The clients' clocks may differ by `skew` microseconds, so times that are closer than that prove no order.
 pub(crate) fn judge(logs: &[&WriterLog], skew: u64, verdicts: &mut [Verdict]) -> Members {
     let mut members = Members::default();
     let mut spans = Spans::new();

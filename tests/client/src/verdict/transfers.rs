@@ -1,4 +1,5 @@
-//! Checks that each transfer was atomic and applied at most once, and that the total balance is unchanged.
+//! Checks the workload that transfers money between accounts: each transfer must be atomic and applied at
+//! most once, and the total balance must not change.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ impl Ledger {
     }
 }
 
-/// Compares a log with the stored transfers and accounts. `size` is the expected number of accounts.
+/// Compares a writer's logged attempts with the stored transfers and accounts. `size` is the expected number
+/// of accounts.
 pub(crate) fn compare(
     attempts: &[LoggedAttempt],
     size: i32,

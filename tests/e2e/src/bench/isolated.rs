@@ -54,7 +54,7 @@ impl IsolatedClient {
         Ok(count_during_cut(acks.values().flatten().copied(), cut, mended))
     }
 
-    /// Returns the client, so that its log is judged with the others.
+    /// Returns the client, so that its log can be checked together with those of the other clients.
     pub(crate) fn into_client(self) -> ClientPod {
         self.0
     }

@@ -1,7 +1,8 @@
-//! Watches the objects of a namespace that may name a primary. Polling four kinds of objects ten times a
-//! second would cost the API server a quarter of a core on the machine that is being measured.
+//! Watches the objects that may name a primary: a namespace's pods, Leases, EndpointSlices and Endpoints.
+//! Polling four kinds of objects ten times a second would cost the API server a quarter of a core on the
+//! machine that is being measured.
 //!
-//! Each system has its own way to find the primary in these objects.
+//! Each benchmarked system has its own way to find the primary in these objects.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The interface of the measured systems, which lets them share the same faults, clients and clocks.
+//! The common interface of the benchmarked systems, Matriarch and Patroni. It lets both be measured with the
+//! same faults, clients and clocks.
 //!
 //! A system reports who leads and whether it is healthy, and can request a switchover. The result is judged
 //! by the clients' logs, not by what the system reports.
@@ -64,7 +65,7 @@ pub(crate) trait System: Sized {
     /// The name in results and tables.
     const PEER: &'static str;
 
-    /// Creates a system with the parameters that this load needs. Does not wait until it is ready.
+    /// Creates a system with the parameters that the load `under` needs. Does not wait until it is ready.
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self>;
 
     async fn remove(self, world: &E2eWorld) -> Result<()>;

@@ -1,4 +1,5 @@
-//! Renders a Markdown table of percentiles. The nearest-rank method is used, so each value is a measured one.
+//! Renders the results of the failover benchmark as a Markdown table of percentiles. The nearest-rank method
+//! is used, so each value is a measured one.
 //!
 //! The times of failed repetitions are included, because otherwise a system would look better the more often
 //! it fails. The 99th percentile is omitted below 100 repetitions, where it would equal the maximum.
@@ -11,10 +12,11 @@ use super::targets::target;
 use crate::faults::Fault;
 
 const MIN_REPETITIONS_FOR_P99: usize = 100;
-/// The empty merge patch.
+/// Settings are a JSON merge patch for the cluster's manifest, so the empty patch means the defaults.
 const DEFAULT_SETTINGS: &str = "{}";
 
-/// Renders one row per fault and series, in the order of [`Fault`]. Matriarch with its defaults comes first.
+/// Renders one row per fault and series (a system with its settings and options), in the order of [`Fault`].
+/// Matriarch with its defaults comes first.
 pub(crate) fn table(lines: &[ResultLine]) -> String {
     let groups = grouped(lines);
     let ranks = ranks(groups.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0));

@@ -1,9 +1,9 @@
-//! The targets of the design for each fault, which the table shows beside the results.
+//! How long each fault may interrupt writes by design. The benchmark shows these targets beside its results.
 
 use super::line::{self, Series};
 use crate::faults::Fault;
 
-/// Percentiles of the longest time without an acknowledgement, in milliseconds.
+/// Percentiles of the longest time without an acknowledged write, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GapTarget {
     pub(crate) p50: u64,
@@ -15,8 +15,8 @@ const SLICE_CHANGES_MS: u64 = 1000;
 
 const UNDER_LOAD: GapTarget = GapTarget { p50: 600, p99: 1500 };
 
-/// Returns the target for Matriarch with default settings (three members, one acknowledgement), or `None` if
-/// the design sets no target.
+/// Returns the target for Matriarch with default settings (three members, a commit waits for one standby), or
+/// `None` if the design sets no target.
 pub(crate) fn target(fault: &str, of: &Series) -> Option<GapTarget> {
     if of.peer != "matriarch" || of.settings != "{}" {
         return None;

@@ -1,4 +1,5 @@
-//! Records the leader, each member's label and the number of acknowledged writes around a fault.
+//! Records the data for a picture of the time around a fault: the leader, each member's `role` label and the
+//! number of acknowledged writes.
 //!
 //! Writes come from the clients' logs and count at the time of their acknowledgement. Leader and labels come
 //! from the API server, so their bands (rows in the picture) are empty while it does not answer.
@@ -54,15 +55,17 @@ impl ViewHistory {
         self.views.borrow().iter().rev().find_map(|(_, view)| view.clone())
     }
 
-    /// Returns when a term after `term` was first seen open.
+    /// Returns when a term after `term` was first seen open, which means that its leader may acknowledge
+    /// writes.
     pub(crate) fn opened_after(&self, term: u64) -> Option<u64> {
         let views = self.views.borrow();
         let mut known = views.iter().filter_map(|(at, view)| Some((at, view.as_ref()?)));
         known.find(|(_, view)| view.term > term && view.open).map(|(at, _)| *at)
     }
 
-    /// Returns the longest time in this interval, in milliseconds, in which record, labels and route did not
-    /// name the same leader. While the state is unknown, the last known state counts.
+    /// Returns the longest time in this interval, in milliseconds, in which the record, the labels and the
+    /// route for writes did not name the same leader. While the state is unknown, the last known state
+    /// counts.
     pub(crate) fn longest_disagreement(&self, from: u64, to: u64) -> u64 {
         let (mut longest, mut since) = (0, None);
         let views = self.views.borrow();

@@ -24,7 +24,8 @@ pub(crate) struct Gap {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) writer: String,
-    /// For single rows, the kind of connection: `fresh`, `kept` or `read`. Otherwise the workload's name.
+    /// If the writer's workload is single rows, its kind of connection: `fresh`, `kept` or `read`. Otherwise
+    /// the workload's name.
     pub(crate) mode: String,
     #[serde(default)]
     workload: String,
@@ -51,7 +52,8 @@ pub(crate) struct Judgement {
     /// Rows that exist although they were refused or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
-    /// Appends that stand before an append that was already acknowledged when they began.
+    /// Appends to a list that are out of order: each stands before another append that was acknowledged
+    /// before it began.
     #[serde(default)]
     reordered: u64,
     /// Appends whose position differs from the acknowledged one.
@@ -79,8 +81,8 @@ impl Judgement {
         ["", "rows"].contains(&self.workload.as_str())
     }
 
-    /// For workloads other than single rows, sets `mode` to the workload's name. That keeps their gaps apart
-    /// from those of rows, with which they cannot be compared.
+    /// For workloads other than single rows, sets `mode` to the workload's name. Gaps are reported by `mode`,
+    /// and those of different workloads cannot be compared.
     pub(super) fn by_workload(mut self) -> Self {
         if !self.is_of_rows() {
             self.mode.clone_from(&self.workload);

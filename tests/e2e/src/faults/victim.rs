@@ -20,7 +20,7 @@ pub(crate) struct Victim {
     pub(crate) container_id: String,
     /// PGDATA in the PostgreSQL container.
     pub(crate) pgdata: String,
-    /// A shell pattern for the command line (arguments joined by spaces) of the process that assigns roles.
+    /// A shell pattern for the command line (arguments joined by spaces) of our agent, or of Patroni.
     pub(crate) agent: String,
     /// A shell pattern for the command line of the container's PID 1.
     pub(crate) supervisor: String,

@@ -67,7 +67,7 @@ pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let service = world.api::<Service>(&namespace).get(&cluster.write_service).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).context("the Service has no address")?;
 
-    // The first round also adds a member, which must be cloned. In the second, only the Secrets change.
+    // Each round installs a new certificate and root. The first also adds a member, which must be cloned.
     for (name, host) in [("db.example.test", "db.example.test"), ("*.other.test", "db.other.test")] {
         let authority = pki::Authority::create(host, Timestamp::now())?;
         let issued = authority.issue(&pki::Leaf::server(vec![name.to_owned()]), Timestamp::now())?;

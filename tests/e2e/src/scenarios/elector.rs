@@ -1,4 +1,5 @@
-//! The elector runs as a sidecar of an application that asks it every 100 ms who leads.
+//! Tests the elector, a sidecar that elects one of an application's pods as the leader. The application asks
+//! its sidecar every 100 ms who leads.
 //!
 //! Fails if a leader trusts the record instead of its own deadline (an isolated pod then leads beside its
 //! successor), a deleted leader does not release its lease, or the electors ignore their watch.
@@ -20,7 +21,7 @@ use crate::faults;
 use crate::wait;
 use crate::world::{E2eWorld, kib_to_mib, now};
 
-/// The TTL of the example.
+/// The TTL of the lease in `examples/elector/web.yaml`.
 const TTL: Duration = Duration::from_secs(10);
 /// A leader must stop claiming to lead after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);

@@ -1,7 +1,7 @@
 //! The primary fails in different ways; afterwards the cluster must recover by itself.
 //!
 //! Fails if a primary acknowledges with an empty `synchronous_standby_names`, a lagging standby is promoted,
-//! the old primary stays in `pgwrite`, or a standby needs help to rejoin.
+//! the old primary stays in the Service `pgwrite`, or a standby needs help to rejoin.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use crate::world::{E2eWorld, now};
 const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
 impl Fault {
-    /// The target for the longest gap.
+    /// The longest gap in acknowledged writes that this fault should cause.
     fn target(self) -> Duration {
         match self {
             // These gaps are longer: the standbys wait for a silent primary before they elect, and a stopped
@@ -32,7 +32,7 @@ impl Fault {
     }
 }
 
-/// Causes a fault of the primary of the shared cluster.
+/// Causes a fault of the primary in the three-member cluster that most scenarios share.
 pub(crate) async fn run_fault(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     run_fault_on(world, &cluster, fault, 3).await
@@ -194,7 +194,8 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
 }
 
 /// Waits until a later epoch is open for writes, so that the next check cannot count writes from before the
-/// fault took effect. Prints how long that took. The rest of a write gap is due to the route or the clients.
+/// fault took effect. Prints how long that took. Any further gap in writes is due to the Service's routing or
+/// the clients.
 pub(crate) async fn wait_for_next_epoch(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -91,7 +91,7 @@ async fn request_instances(world: &E2eWorld, cluster: &Cluster, instances: usize
     scaled.map(drop).context("scale the cluster")
 }
 
-/// Scales the cluster like `kubectl scale`, and waits until it is whole with one primary.
+/// Scales the cluster like `kubectl scale`, and waits until all members are ready and agree on one primary.
 async fn scale(world: &E2eWorld, cluster: &Cluster, client: &ClientPod, instances: usize) -> Result<()> {
     let since = now();
     let start = Instant::now();

@@ -65,7 +65,7 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     let after = judge::wait_for_one_primary(world, &cluster, &client, 2, HEAL_TIMEOUT).await?;
     after.ensure_same_leader(&before)?;
 
-    // The target is the example's `shrinkAfter` plus the time to write the record.
+    // The expected pause in writes is the example's `shrinkAfter` plus the time to write the record.
     client.report_gap(world, "gap after the loss of the standby", since, Duration::from_secs(7)).await?;
     client.finish(world, &cluster).await?;
 
@@ -75,8 +75,8 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
 }
 
 /// Fails if the primary stops on lease expiry although all peers confirm it as leader, a failover happens
-/// before the lease expires, or a loss is not reported. Also fails if a switchover loses data or waits for an
-/// electorate, which this mode does not have.
+/// before the lease expires, or lost commits are not reported. Also fails if a switchover loses data or waits
+/// for an electorate, which this mode does not have.
 pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
@@ -134,8 +134,8 @@ async fn change_pod_template(world: &E2eWorld, cluster: &Cluster) -> Result<()> 
     client.finish(world, cluster).await
 }
 
-/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable by
-/// only one user, or if initdb, psql or a clone runs without the generated passwd file (P26).
+/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable
+/// only by one fixed UID, or if initdb, psql or a clone runs without the generated passwd file (P26).
 pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("user").await?;
     let user = 1_000_650_000;

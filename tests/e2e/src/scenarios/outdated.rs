@@ -1,4 +1,5 @@
-//! Members must not keep WAL for a removed member, or dead rows for standby queries, forever.
+//! Checks that members eventually free the WAL that they kept for a removed member, and the dead rows that
+//! they kept for queries on standbys.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -51,7 +52,8 @@ pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if a former leader's slots keep an old `xmin`, which `hot_standby_feedback` sends to the new one.
+/// Fails if a former leader's slots keep an old `xmin`, which `hot_standby_feedback` then sends to the new
+/// leader, so that VACUUM cannot remove dead rows there.
 pub(crate) async fn vacuum_after_switchover(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("vacuum").await?;
     let change = json!({"spec": {"postgres": {"parameters": {"hot_standby_feedback": "on"}}}});

@@ -23,7 +23,7 @@ use crate::world::{E2eWorld, now};
 /// How long the record stays deleted while the operator is down. The members notice the loss within this
 /// time, but must not restore the record themselves.
 const DELETED_DURATION: Duration = Duration::from_secs(8);
-/// Writes must not be affected, so a longer gap is an error.
+/// Writes must not be affected, so a longer pause in the client's writes is an error.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
 /// The operator restores the record from the copies of the members.

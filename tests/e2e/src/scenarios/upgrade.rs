@@ -1,4 +1,5 @@
-//! Clusters of an earlier revision accept writes while operator and members are upgraded and downgraded.
+//! Tests that clusters created by an earlier revision of Matriarch accept writes while operator and members
+//! are upgraded and downgraded.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ use crate::steps::{expect_condition, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// A second tag of the same image, which simulates a newer minor version of PostgreSQL.
+/// A second tag for the PostgreSQL image in use, which simulates a newer minor version.
 const NEWER_POSTGRES: &str = "rig.test/postgres:17-newer";
 
 pub(crate) async fn upgrade_and_downgrade(world: &E2eWorld) -> Result<()> {
@@ -98,7 +99,7 @@ async fn set_work_mem(world: &E2eWorld, cluster: &Cluster, value: &str) -> Resul
     wait::until("the parameter is in effect", HEAL_TIMEOUT, is_set).await
 }
 
-/// Waits until the cluster is whole, and the agents' images have this tag.
+/// Waits until the agents' images have this tag, and the cluster is healthy with all its members.
 async fn wait_for_agents(world: &E2eWorld, cluster: &Cluster, instances: usize, tag: &str) -> Result<()> {
     let members = ListParams::default().labels(&format!("{}={}", labels::CLUSTER, cluster.name));
     wait::until(&format!("all agents are {tag}"), FORM_TIMEOUT * 2, async || {

@@ -1,8 +1,8 @@
-//! Before there is data, every field may be corrected, and pods, claims and the members' settings follow.
-//! Once there is data, the same edits are refused.
+//! Until a cluster has data, every field of its spec may be corrected, and the operator updates pods, claims
+//! and the members' settings. Once there is data, the same edits are refused.
 //!
-//! Fails if the CRD forbids a change too early, a pinned version or image stays, the operator waits for a pod
-//! to be ready before replacing it, or a claim is not recreated.
+//! Fails if the CRD forbids a change too early, the operator keeps the version or image that it chose before
+//! the correction, the operator waits for a pod to be ready before replacing it, or a claim is not recreated.
 
 use api::names;
 use api::settings::MemberSettings;

@@ -19,7 +19,8 @@ use crate::world::{self, OperatorWorld, ResourceKind};
 
 const QUIET_MS: u64 = 400;
 const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
-/// How long an old pod takes to stop. By then the StatefulSet controller backs off for ten seconds or more.
+/// How long an old pod takes to stop. The StatefulSet controller fails to create the new pod meanwhile, and
+/// its back-off grows to ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
 /// The new pod must exist within this time. While a pod is missing, the operator requeues every five seconds
 /// and makes the StatefulSet controller retry.
@@ -38,7 +39,7 @@ async fn wait_until_restored(
 ) {
     wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
-        // The claim of a surplus member is always retained.
+        // A test that raises `replicas` creates this claim, and a removed member's claim is always retained.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
         let differs = difference(before, &now);
         if differs.is_empty() { Ok(()) } else { Err(differs) }

@@ -1,7 +1,8 @@
-//! The members' NetworkPolicy exists when it is enabled, but never beside a policy of the user.
+//! The operator keeps a NetworkPolicy for the members if it is enabled, unless the user has a policy for
+//! them.
 //!
-//! Fails if the policy stays after `enabled: false`, if it opens a port that the user's policy closes, or if
-//! the operator watches only its own policies.
+//! Fails if the operator's policy stays after `enabled: false`, if it opens a port that the user's policy
+//! closes, or if the operator watches only its own policies.
 
 use api::names;
 use serde_json::json;

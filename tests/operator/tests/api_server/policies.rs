@@ -60,7 +60,8 @@ impl DryRun {
     }
 }
 
-/// Retries until a policy refuses the request with the message `why`, because policies take effect late.
+/// Retries until a policy refuses the request with the message `why`, because a new policy takes a moment to
+/// come into effect.
 async fn assert_refused(user: &OperatorWorld, kind: &ResourceKind, request: DryRun, why: &str) {
     wait::until_within(Duration::from_secs(10), &format!("{request:?} is refused: {why}"), async || {
         match request.clone().send(user, kind).await {

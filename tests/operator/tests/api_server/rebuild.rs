@@ -60,7 +60,7 @@ async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
 
 fn kept(record: &Record, ordinal: u64, generation: u64) -> (String, Kept) {
     let name = names::pod("pg", u32::try_from(ordinal).unwrap());
-    // Number the incarnations as the fake agents do.
+    // Use the same incarnations as `FakeAgents`, which wrote the record.
     let member = MemberId { name: MemberName(name.clone()), incarnation: Incarnation(ordinal + 1) };
     let record = Record { generation, ..record.clone() };
     let kept = Kept {
@@ -95,7 +95,8 @@ async fn a_lost_record_is_restored_once_all_members_have_reported_their_copies()
     let lease = world.get(&world::LEASE, "pg").await.unwrap();
     assert_eq!(lease["metadata"]["labels"][names::labels::CLUSTER], "pg");
     assert!(lease["metadata"]["ownerReferences"].is_null(), "the restored Lease outlives the cluster too");
-    // The slices were emptied when the pods' addresses changed, and no fake agent publishes them again (K3).
+    // The operator emptied the EndpointSlices when `listen` changed the pods' addresses, and no fake agent
+    // runs to fill them again (K3).
     world.wait_for_condition("pg", "Ready", "False", &["RoutePending", "pg-0 leads in epoch 1"]).await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>();
     let events = events.list(&ListParams::default()).await.unwrap().items;

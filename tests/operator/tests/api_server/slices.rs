@@ -1,5 +1,5 @@
-//! The operator empties an EndpointSlice whose pod is gone or has another address. It overwrites only the
-//! `resourceVersion` that it has read, and touches no other slice (K3).
+//! The operator empties an EndpointSlice whose pod is gone or has another address. It writes only if the
+//! slice is unchanged since it was read, and touches no other slice (K3).
 //!
 //! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a
 //! correct slice, or does not pause during an election.

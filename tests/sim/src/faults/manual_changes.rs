@@ -1,4 +1,5 @@
-//! Manual changes to the record and the write route, forced promotions, and manual repairs.
+//! Simulates what humans do: changes to the record and to the write route (the EndpointSlice of `pgwrite`),
+//! forced promotions, and repairs.
 
 use crate::api_server::Hidden;
 use crate::dice::SECOND;
@@ -13,8 +14,8 @@ impl World {
         self.lose_record(why);
     }
 
-    /// Makes the record unreadable until a human restores it. Usually the operator restores a deleted record
-    /// from the members' copies first.
+    /// Makes the record unreadable until it is restored. A human restores a tampered record. A deleted one is
+    /// usually restored by the operator, from the members' copies.
     pub(crate) fn lose_record(&mut self, why: Hidden) {
         if self.api.record.leader.is_none() {
             return;
@@ -28,8 +29,8 @@ impl World {
         }
     }
 
-    /// A human forces a member to lead, and withdraws the request later. Usually writes have been failing for
-    /// a while. Sometimes the human is hasty or names an old epoch.
+    /// A human forces a member to lead, and withdraws the request later. Usually the human waits until writes
+    /// have been failing for a while, but not always. Sometimes the request names an old epoch.
     pub(super) fn force_promotion(&mut self, m: usize) {
         let now = self.now;
         let down = now.saturating_sub(self.oracle.acknowledged_at) > 3 * SECOND;
@@ -151,8 +152,8 @@ impl World {
 
     /// A human confirms that the recorded leader's old process has ended. Only a human can know that once the
     /// pod has moved to another node (§2). The human confirms only if the volume holds every commit. If an
-    /// election would need copies that are lost for good, the human also forces this member to lead, which
-    /// loses nothing.
+    /// election would need copies that are lost for good, the human also forces the recorded leader to lead
+    /// again, which loses nothing.
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {

@@ -1,9 +1,11 @@
-//! A fault that widens an electorate and deletes the record before any member has written it to disk.
+//! A fault that adds a standby to an electorate, and deletes the new record before any member has stored
+//! ("kept") a copy on its disk.
 //!
 //! Four things must happen within seconds: the leader's disk is slow, the other members do not read the
-//! record, only the new standby acknowledges commits, and the agents that know the write die before the
-//! record is restored. Each could happen by chance. Only this fault exposes the mutation
-//! `names-before-keeping`.
+//! record, only the new standby acknowledges commits, and the agents that know the new record die before the
+//! operator restores it from the members' copies. Each could happen by chance. Only this fault exposes the
+//! deliberate bug `names-before-keeping`, in which a leader sets `synchronous_standby_names` before it has
+//! stored the new record.
 
 use crate::dice::{MS, SECOND};
 use crate::event::Event;
@@ -21,12 +23,14 @@ impl World {
         });
         self.kill_pod(m, false);
         self.arm_trigger(Moment::Unkept, 1);
-        // Wait until the electorate has shrunk.
+        // Restart the pod only after the leader has removed it from the electorate, so that it is added
+        // again.
         let shrunk = self.dice.millis(7_000, 10_000);
         self.later(shrunk, Event::PodStart { m });
     }
 
-    /// Called when `joined` was added to the electorate. Only the leader sees that record and stores it late.
+    /// Called when `joined` was added to the electorate. Hides that record from the other members, and makes
+    /// the leader store it late.
     pub(super) fn delay_keeping(&mut self, leader: usize, joined: usize) {
         self.say(|| format!("FAULT pg-{leader}: what it keeps of the record is written late"));
         let agent = self.pod_mut(leader).and_then(|pod| pod.agent.as_mut());
@@ -56,8 +60,8 @@ impl World {
         self.later(deleted, Event::FollowUp { part: FollowUp::Forgotten(leader, joined) });
     }
 
-    /// Deletes the record and kills all agents. Only two members hold the latest commits, and they lose power
-    /// when the record is restored.
+    /// Deletes the record and kills all agents. Only `leader` and `joined` hold the latest commits, and they
+    /// lose power when the record is restored.
     pub(super) fn forget_widened_record(&mut self, leader: usize, joined: usize) {
         self.follow_up(FollowUp::Deleted);
         for m in 0..self.member_count() {

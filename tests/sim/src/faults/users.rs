@@ -1,8 +1,8 @@
 //! Faults that users cause (a deleted claim, a changed write route, a lowered `synchronous_commit`), and
 //! faults of wall clocks and nodes.
 //!
-//! Each ends on its own or when all faults end. The protocol must survive all of them, so a volume is lost
-//! only if the cluster can spare its copy.
+//! Each fault ends on its own, or when the simulation ends all faults. The protocol must survive all of them,
+//! so a volume is lost only if the cluster can do without its data.
 
 use ha::Boot;
 

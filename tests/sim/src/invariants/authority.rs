@@ -1,9 +1,9 @@
-//! Checks that a primary that cannot be confirmed stops itself (I14).
+//! Checks that a primary stops itself when nobody can confirm that it still leads (I14).
 //!
 //! The check uses the state of the network and the promises, not what the primary heard. A primary has
-//! authority while the API server can answer it, or as many unsealed members as a commit needs. The members
-//! need not answer at the same moment, because a member that is unsealed now was also unsealed earlier. The
-//! primary may continue without authority for `fence`, by its own clock.
+//! authority while the API server can answer it, or while as many unsealed members as a commit needs can. The
+//! members need not answer at the same moment, because a member that is unsealed now was also unsealed
+//! earlier. The primary may continue without authority for the duration `settings.fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ type Confirming = Vec<(BTreeSet<Incarnation>, u32)>;
 /// When a running primary could last have been confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Confirmed {
-    /// The lives of the primary's agent and PostgreSQL.
+    /// Identifies the current runs of the primary's agent and of its PostgreSQL.
     lives: (u64, u64),
     /// The last time that the primary needed no confirmation, or the API server or peers could give one.
     at: u64,
@@ -73,9 +73,10 @@ impl World {
         }
     }
 
-    /// This primary's epoch, and the electorates that could confirm it according to its names and its record.
-    /// `None` if the check does not apply: the API server is reachable, the primary needs no confirmation or
-    /// uses a lease, or its agent is frozen or busy.
+    /// This primary's epoch, and the electorates that could confirm it according to its
+    /// `synchronous_standby_names` and its record. `None` if the check does not apply: the API server is
+    /// reachable, the primary needs no confirmation or uses a lease (asynchronous mode), or the member is
+    /// frozen or its agent busy.
     fn electorates_of(&self, m: usize) -> Option<(Epoch, Confirming)> {
         let member = self.members.get(m)?;
         let agent = member.agent()?;

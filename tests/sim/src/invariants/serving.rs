@@ -11,7 +11,8 @@ use crate::world::World;
 
 impl World {
     /// Checks that new `synchronous_standby_names` match an electorate in the record, because an election
-    /// asks only the recorded standbys. The names may be empty only if such an electorate is empty (I7, I9).
+    /// asks only the recorded standbys. The setting may be empty only if the record has an empty electorate
+    /// (I7, I9).
     pub(crate) fn judge_named(&mut self, m: usize, names: &Names) {
         if !self.names_life_of(m) || self.is_forced_out(m) {
             return;
@@ -34,8 +35,8 @@ impl World {
     /// - Enough standbys for a commit have flushed the first WAL record that this primary wrote (I13).
     /// - The leader has read the next transaction id (I13).
     ///
-    /// During a change the record has two electorates. Either one is enough, because an election must hear
-    /// both.
+    /// During a change the record has two electorates. Either one is enough, because an election needs enough
+    /// seals from both.
     pub(super) fn judge_gate(&mut self, m: usize) {
         if self.settings.mode == DurabilityMode::Async {
             return;

@@ -1,8 +1,8 @@
-//! The conditions that a scenario waits for or checks.
+//! The conditions that a scenario, a script for the simulated cluster, waits for or checks.
 //!
-//! A failed condition is an error even when the transcripts are regenerated, so that no scenario silently
-//! stops testing what it was written for. An unknown condition is an error, too, because its negation would
-//! always hold.
+//! A failed condition is an error even when the scenarios' expected output is regenerated, so that no
+//! scenario silently stops testing what it was written for. An unknown condition is an error, too, because
+//! its negation would always hold.
 
 use anyhow::Context;
 use ha::{Gate, MemberName, Names};
@@ -113,7 +113,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
     })
 }
 
-/// The member of this name, ignoring zombies.
+/// The member of this name. Ignores zombies, which are old processes of a member that still run.
 fn find_member<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
     let name = MemberName(name.to_owned());
     world
@@ -128,7 +128,7 @@ fn busy(world: &World, name: &str) -> anyhow::Result<Option<LongAct>> {
     Ok(agent.and_then(|agent| agent.busy))
 }
 
-/// The ends of two logs, and the length of their common prefix.
+/// The ends of two members' WAL, and the length of their common prefix.
 fn logs(world: &World, name: &str, other: &str) -> anyhow::Result<(usize, usize, usize)> {
     let (Some(one), Some(other)) = (&find_member(world, name)?.data, &find_member(world, other)?.data) else {
         return Ok((0, 0, 0));

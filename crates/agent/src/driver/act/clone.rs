@@ -101,8 +101,8 @@ fn free_percent(context: &Context) -> anyhow::Result<u64> {
     Ok(volume.f_bavail.saturating_mul(100) / volume.f_blocks.max(1))
 }
 
-/// Removes the data directory, or sets it aside. The promise is marked first, so that after a crash the
-/// member clones again instead of starting a half-removed directory.
+/// Removes the data directory, or sets it aside. `rewinding` is set in the promise first, so that after a
+/// crash the member clones again instead of starting a half-removed directory.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
     context.promise.update(|promise| promise.rewinding = true).await?;
     if diverged {
@@ -178,7 +178,7 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
     promise.system_identifier = Some(identifier);
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // A newer record may have been stored during the hours of copying. `keep` never replaces a newer one.
+    // A newer record may have been stored during the hours of copying. `keep` does not replace it.
     promise.keep(record, me, boot);
     promise.planted = Vec::new();
     promise.rewinding = false;

@@ -40,9 +40,9 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
         }
         other => other?,
     }
-    // PostgreSQL accepts connections, so its data is consistent: any catch-up after a rewind is complete.
+    // PostgreSQL accepts connections, so it has replayed the WAL that it needed after any rewind.
     context.promise.update(|promise| promise.catching_up = None).await?;
-    // Query in a session that was opened after the reload.
+    // `pending_restart` needs a session that was opened after the reload.
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;
     let pending = pending_restart(&session).await?;
     let version: String = session.value("read the version", "SHOW server_version", &[]).await?;

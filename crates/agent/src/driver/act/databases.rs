@@ -1,9 +1,10 @@
 //! Creates and drops the roles and databases of PostgresRole and PostgresDatabase resources on the leader,
 //! and reports the result for each.
 //!
-//! The operator renders these resources into one Secret, which is read only if the settings announce it. This
-//! task runs after the gate has opened and after all other maintenance, so that no client waits. It may be
-//! cancelled at any await, because the next attempt completes half-done work (`postgres::databases`).
+//! The operator renders these resources into one Secret, which the agent reads only if the cluster's settings
+//! say that it exists. This task runs after the gate has opened and after all other maintenance, so that no
+//! client waits. It may be cancelled at any await, because the next attempt completes half-done work
+//! (`postgres::databases`).
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::driver::managed_databases::WantedObject;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
-/// An attempt blocks all other maintenance, so after this long it leaves the rest to the next attempt.
+/// An attempt blocks all other maintenance, so after this long the remaining resources are left to the next
+/// attempt.
 const MAX_ATTEMPT_DURATION: Duration = Duration::from_secs(10);
 
 pub(in crate::driver) async fn apply_databases(context: &Context) -> anyhow::Result<()> {

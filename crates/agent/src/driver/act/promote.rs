@@ -45,7 +45,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // Start with the record as this member wrote it. It is read again just before the promotion.
+    // For now, use the record that this member wrote when it won. `ensure_still_won` reads it again below.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;

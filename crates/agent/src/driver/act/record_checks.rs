@@ -46,7 +46,7 @@ fn ensure_won(context: &Context, fence: &FenceToken, record: &Record) -> anyhow:
     Ok(())
 }
 
-/// Reads the record, with retries: an act that failed here would waste the election that it has won.
+/// Reads the record, with retries: a failure here could waste an election that this member has won.
 async fn read_record(context: &Context) -> anyhow::Result<Record> {
     for _ in 0..READ_ATTEMPTS {
         if let Some(record) = context.record.read_now().await {
@@ -74,8 +74,9 @@ pub(super) async fn ensure_still_leads(
 }
 
 /// Checks that the leader's data may replace this member's: the record must still name the leader, and the
-/// leader must announce `rewind_source`. It does so once its control file shows its timeline, and its epoch
-/// is committed or needs a rewound member in order to commit (I12, P22).
+/// leader must announce `rewind_source`. It does so once two conditions hold (I12, P22). First, its control
+/// file shows its timeline. Second, its epoch is committed (a quorum has flushed the epoch's first WAL
+/// record), or cannot be committed until a member is rewound.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let is_rewind_source = context

@@ -62,8 +62,8 @@ pub(super) async fn restore(
     }
 }
 
-/// Copies the best backup from which the target's timeline can be reached. Only pgBackRest can tell that in
-/// advance, so backups are tried until it accepts one (B7).
+/// Copies the best backup from which recovery can reach the target's timeline. Only pgBackRest can tell in
+/// advance which backups qualify, so backups are tried until it accepts one (B7).
 async fn copy_backup(
     context: &Context,
     source: &PgBackRest,
@@ -122,7 +122,8 @@ async fn open_source(
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {
         let source = open(context, repository, Some(cluster), "restore").await?;
-        // List the parent directory only if this one is empty, because the credentials may not allow it.
+        // The credentials may not allow listing the parent directory, so try that only if this cluster's
+        // directory is empty.
         if !source.list().await?.is_empty() {
             return Ok(source);
         }

@@ -45,7 +45,8 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
         super::start::start_standby(context).await?;
     }
     context.server_facts.update(|facts| (facts.upstream, facts.detached) = (None, true));
-    // The peers learn the end as soon as it is in `server_facts`, so wait until the promise is durable.
+    // The peers learn the end of the WAL as soon as it is in `server_facts`, so store it there only after the
+    // promise is durable.
     let (promised, end) =
         tokio::join!(promise_seal(context, below, false), measure_end_of_log(context, &mut connection));
     promised?;

@@ -7,7 +7,7 @@ use api::{Repository, RepositoryStatus};
 use jiff::Timestamp;
 use tokio::sync::{Notify, watch};
 
-/// The limit in the resource's schema.
+/// The longest error text that the CRD's schema allows in a repository's status.
 pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 
 /// Shared by the task that pushes WAL to a repository and the task that makes its backups.
@@ -27,7 +27,8 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct DestinationState {
     pub(crate) status: RepositoryStatus,
-    /// Files that this repository has received or does not need, until PostgreSQL marks them as archived.
+    /// WAL files that this repository has received or does not need. Each is listed until PostgreSQL marks it
+    /// as archived.
     pub(crate) settled: BTreeSet<String>,
     /// File name of the last archived segment.
     pub(crate) last_segment: Option<String>,

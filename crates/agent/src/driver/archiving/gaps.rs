@@ -1,4 +1,5 @@
-//! Remembers that an archive lacks WAL until a later backup is complete (B5).
+//! Remembers each gap (missing segments) in a WAL archive, until a backup that begins after it is complete
+//! (B5).
 //!
 //! A repository reports only its first and last segment, so a gap is invisible there once a later segment is
 //! archived. So the leader stores the gap on its volume before it archives more, and tells its peers.
@@ -87,7 +88,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Returns whether it succeeded. A failure is only logged, because dropping WAL must work on a full volume.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
+/// agent must be able to drop unarchived WAL even when the volume is full.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

@@ -20,7 +20,8 @@ pub(super) struct DueBackup {
 }
 
 /// Returns the backup that is due now: the very first, one after a gap in the archive, a scheduled or a
-/// requested one. If several are due, only the largest kind is made. `requests` must all be open.
+/// requested one. If several are due, only the largest kind is made. `requests` must be the result of
+/// [`open_requests`].
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,

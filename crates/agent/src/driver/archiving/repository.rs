@@ -96,7 +96,7 @@ fn with_credentials(
 ) -> anyhow::Result<Store> {
     let secret = |key| credentials.text(key).map(Secret::new);
     Ok(match store {
-        // The repository host's Service has the same name as its Secret.
+        // The pod that serves the backup volume has a Service with the same name as the credentials' Secret.
         api::Store::Volume(_) => Store::Host(Remote {
             host: names::service_host(credentials.name, namespace),
             port: ports::BACKUP,

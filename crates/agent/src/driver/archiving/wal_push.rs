@@ -1,7 +1,8 @@
 //! Pushes the leader's finished WAL to one repository, in order.
 //!
-//! PostgreSQL asks for one file at a time and waits until every repository has it. So this task lists the
-//! finished files itself, and can run ahead while another repository is unreachable.
+//! PostgreSQL asks the agent to archive one file at a time, and waits until every repository has it. This
+//! task therefore lists the finished files itself, so that an unreachable repository does not hold up the
+//! others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +119,7 @@ impl<'a> Pusher<'a> {
     async fn is_needed(&self, file: &str, size: SegmentSize) -> anyhow::Result<bool> {
         let layout = &self.context.layout;
         let verdict = verdict_for(&self.context.archiving.duty.borrow(), file);
-        // The file may have been dropped since it was listed.
+        // Since the file was listed, it may have stopped waiting for the archive.
         if verdict == Verdict::Done || !is_waiting(layout, file).await? {
             return Ok(false);
         }

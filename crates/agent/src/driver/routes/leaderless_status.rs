@@ -1,7 +1,7 @@
 //! Writes the members' problems and refused parameters to the status while there is no leader (K19).
 //!
-//! The present member with the lowest name writes for all. It changes only the problems, and keeps the rest
-//! of the last leader's status.
+//! Of the members that were heard recently, the one with the lowest name writes for all. It changes only the
+//! problems, and keeps the rest of the last leader's status.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

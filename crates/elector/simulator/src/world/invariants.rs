@@ -1,4 +1,6 @@
-//! Checks the invariants E1, E2 and E4 around every event. The crate's documentation defines them.
+//! Checks three invariants of the election around every simulated event: at most one candidate may act (E1),
+//! each term has a higher epoch than all earlier ones (E2), and no term ends while every request arrives
+//! (E4).
 
 use super::{CandidateHost, LeaseWorld, WorldKind};
 use crate::candidate::SimulatedCandidate;

@@ -59,7 +59,8 @@ impl LeaseWorld {
             self.trace_event(|| format!("n{index}'s write lands: {lease:?}"));
             self.notify_watches();
         }
-        // A gentle world loses at most one answer per TTL. More would be an outage, which may end a term.
+        // With `WorldKind::Gentle`, at most one answer per TTL is lost. More would be an outage, which may
+        // end a term.
         let lost = match self.kind {
             WorldKind::Gentle => {
                 noisy && self.now > self.last_lost_answer + 12 * SECOND && self.dice.permille(60)

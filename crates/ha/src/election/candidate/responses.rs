@@ -51,8 +51,9 @@ impl Candidate {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // Ignore the result if a watch showed a newer version during the read. If the higher version
-                // was known before the read began, the Lease was restored, and the result is current.
+                // The read may return an older version than the known one. If a watch showed the known one
+                // during the read, the result is stale and is ignored. If it was known before the read began,
+                // the Lease was restored to an older state, and the result is current.
                 self.must_read = false;
                 if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);
@@ -99,7 +100,8 @@ impl Candidate {
         }
         self.must_read = true;
         if !ours && content.holder.is_some() {
-            // Back off, because several candidates may be adding their names at the same time.
+            // Back off, because several candidates may be adding themselves to the Lease's list of candidates
+            // at the same time.
             self.next_at = now.after(self.times.retry);
         }
     }
@@ -116,7 +118,8 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // An empty Lease can be created twice, and only the version distinguishes the two.
+            // A Lease without a holder looks the same after it was deleted and recreated, so compare its
+            // version, too.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>

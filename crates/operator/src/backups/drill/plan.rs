@@ -1,4 +1,5 @@
-//! Decides when a drill begins, what its state is and when it has ended. Makes no API calls.
+//! Decides when a restore drill begins, what its state is and when it has ended. A drill tests the backups by
+//! restoring them into a temporary cluster. This module makes no API calls.
 //!
 //! A drill has no overall time limit, because the restoring member itself aborts and reports a step that
 //! stalls. A drill fails when it stays blocked for too long.

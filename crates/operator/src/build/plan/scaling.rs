@@ -20,8 +20,8 @@ pub struct Scaling {
 pub fn decide_scaling(facts: &ClusterFacts) -> Scaling {
     let settled = |replicas| Scaling { replicas, leaving: BTreeSet::new(), progress: Progress::Settled };
     let Some(now) = facts.replicas.filter(|now| *now > 0) else {
-        // No replicas are running. Start every member that may have the newest data, even beyond `instances`.
-        // Later reconciliations remove the surplus members in the usual way.
+        // No replicas are running. Start every member that may have the newest data, even if that exceeds
+        // `spec.instances`. Later reconciliations remove the surplus members in the usual way.
         let needed = facts.in_any_electorate.iter().chain(&facts.leader).chain(&facts.unrecorded_copies);
         let ordinals = needed.filter_map(|pod| names::ordinal(&facts.cluster, pod));
         return settled(ordinals.map(|ordinal| ordinal + 1).fold(facts.instances, u32::max));

@@ -15,14 +15,15 @@ use crate::dereference::{
     template_memory::{GivenUpTemplate, TemplateMemory},
 };
 
-/// How long a member with a new template may run without becoming ready, unless it reports that it recovers.
+/// How long a member with a new template may stay unready before the template is rolled back. The limit does
+/// not apply while the member reports progress in its recovery.
 pub const ROLL_OUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ActiveTemplate {
     pub template: PodTemplateSpec,
     pub hash: String,
-    /// The new content of the template ConfigMap.
+    /// The last good template and the one that was rolled back, to be stored in a ConfigMap.
     pub memory: TemplateMemory,
     /// Why the spec's template was rolled back.
     pub halted: Option<String>,

@@ -138,7 +138,8 @@ impl PgMember {
         apply_standby_names(&self.layout, &session, &self.settings, &from, TIMEOUT).await.unwrap();
     }
 
-    /// Kills this primary when `standby` has received part of a record. Returns a position within that part.
+    /// Kills this primary when `standby` has received part of a WAL record. Returns a position within that
+    /// part.
     pub(crate) async fn kill_in_a_record(&mut self, standby: &Self) -> Lsn {
         let client = self.client().await;
         let backend: i32 = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);

@@ -98,8 +98,8 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
         noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
     // If the server woke `pg_promote`, every client would return at once; a delay shows that it polls.
-    // Measure from the end of recovery, because on PostgreSQL 19 an earlier signal makes all clients poll at
-    // the same moments.
+    // Measure from the end of recovery, not between the clients' answers: on PostgreSQL 19 a signal during
+    // the promotion wakes all clients, so that they poll at the same moments afterwards.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();

@@ -1,4 +1,5 @@
-//! `bench backup`: compares a backup with pgBackRest run by hand, and pgbench with and without archiving.
+//! `bench backup`: measures our backup against pgBackRest run by hand, and pgbench with WAL archiving against
+//! pgbench without it.
 //!
 //! Changes in the machine's speed must favor neither side. So the backups run in alternating order, and both
 //! pgbench runs happen at once. The two pods get equal CPU shares, and archiving uses its own pod's share.
