@@ -107,7 +107,7 @@ impl Data {
         }
         let common = self.wal.common(&source.wal);
         self.backup_label = self.wal.at(common).map(|rec| rec.timeline);
-        // The next start replays from the last common checkpoint, with the WAL files of the source.
+        // The next start replays the source's WAL from the last common checkpoint, and fails if that is gone.
         self.unstartable = source.begins > 0 && common < source.begins + CHECKPOINT_DISTANCE;
         self.begins = source.begins;
         self.wal.records.truncate(common);

@@ -66,7 +66,7 @@ fn parse_time(text: &str) -> Result<(u16, &str), String> {
     let minutes = time.split_once(':').and_then(|(hours, minutes)| {
         let (hours, minutes) = (hours.parse::<u16>().ok()?, (minutes.len() == 2).then_some(minutes)?);
         let minutes = minutes.parse::<u16>().ok().filter(|minutes| *minutes < 60)?;
-        Some(hours.checked_mul(60)? + minutes).filter(|sum| *sum <= MINUTES_PER_DAY)
+        hours.checked_mul(60)?.checked_add(minutes).filter(|sum| *sum <= MINUTES_PER_DAY)
     });
     match minutes {
         Some(minutes) => Ok((minutes, rest)),
@@ -202,6 +202,7 @@ mod tests {
             ("Sun 02:00-", "where a time"),
             ("Sun 02:00-25:00", "\"25:00\" where a time"),
             ("Sun 02:60-04:00", "where a time"),
+            ("Sun 02:00-1092:59", "where a time"),
             ("Sun 2:0-4:0", "where a time"),
             ("Sun 02:00-02:00", "no time between"),
             ("Sun 24:00-02:00", "no time between"),
