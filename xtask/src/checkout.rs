@@ -33,8 +33,8 @@ pub(crate) fn xtask<const N: usize>(arguments: [&str; N]) -> Result<Command> {
 
 /// Returns a command for the cargo that started this program, or else for the cargo in `PATH`.
 ///
-/// The variables that describe the xtask package are removed. The build script of `ring` reruns when they
-/// change, so switching between checkouts would recompile every crate that uses TLS.
+/// The variables that describe the xtask package are removed, because the build script of `ring` reruns when
+/// they change. Otherwise, switching between checkouts would recompile every crate that uses TLS.
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(arguments).current_dir(root());

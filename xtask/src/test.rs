@@ -149,7 +149,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     for result in &results {
         println!("{}", result.line);
     }
-    // The failures were printed in full before. Cut long lines here, so that the end of a log shows them all.
+    // Repeat the failures, with long lines cut so that every failure fits into the end of a log.
     for LayerResult { name, counts, .. } in &results {
         for failure in &counts.failures {
             format!("{name}: {failure}").lines().for_each(|line| println!("{line:.300}"));

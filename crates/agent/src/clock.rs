@@ -1,7 +1,7 @@
 //! The agent's only clock: `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (§5).
 //!
-//! Instants of different machines are never compared. A deadline that a request earns, such as the end of a
-//! renewed lease, counts from *before* the request was sent.
+//! Instants of different machines are never compared. If a request extends a deadline, as the renewal of a
+//! lease does, the new deadline counts from *before* the request was sent.
 
 use std::time::Duration;
 

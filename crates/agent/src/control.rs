@@ -77,8 +77,9 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// The start of the leader's lease: the time just before the agent sent the last renewal. The supervisor
-    /// passes it to a restarted agent, because PostgreSQL may still be primary under this lease.
+    /// The start of the leader's lease in asynchronous mode: the time just before the agent sent the last
+    /// renewal. The supervisor passes it to a restarted agent, because PostgreSQL may still be primary under
+    /// this lease.
     LeaseFrom {
         /// A time on the boot-time clock, which all agent processes share.
         at: Instant,

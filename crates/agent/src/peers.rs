@@ -42,8 +42,8 @@ pub struct ChannelOptions {
     pub namespace: String,
     /// The port on which the peers listen.
     pub port: u16,
-    /// The port of the peers' supervisors. A peer counts as dead only if both its ports refuse connections,
-    /// because a live supervisor restarts a crashed agent immediately.
+    /// The port of the peers' supervisors. A peer counts as dead only if this port and `port` both refuse
+    /// connections, because a live supervisor restarts a crashed agent immediately.
     pub live_port: Option<u16>,
 }
 
@@ -135,9 +135,9 @@ impl Channel {
         });
     }
 
-    /// Sets this member's answer to the operator's question about a lost record. `at` is when the main loop
-    /// began the iteration that computed the answer. The answer is valid until the next call, and for at most
-    /// 2 s. `None` means that the member cannot confirm that the record is lost.
+    /// Sets what this member answers when the operator asks for its copy of a lost (deleted) record. `at` is
+    /// when the main loop began the iteration that computed the answer. The answer is valid until the next
+    /// call, and for at most 2 s. `None` means that the member cannot confirm that the record is lost.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
     }

@@ -116,7 +116,8 @@ pub fn repository(cluster: &str) -> String {
 }
 
 /// The PostgresBackup that the operator creates for a backup that no object requested, such as a scheduled
-/// one. `backup` looks like `20261220-010000F_20261224-010000I`, and its last part alone is unique.
+/// one. `backup` is pgBackRest's label, such as `20261220-010000F_20261224-010000I`. Only its last part is
+/// used, which is unique.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {
     let own = backup.rsplit('_').next().unwrap_or(backup);
     format!("{cluster}-{}", own.to_ascii_lowercase())

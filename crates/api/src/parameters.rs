@@ -95,7 +95,7 @@ pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     Ok(())
 }
 
-/// Checks all parameters. Returns every error, in order of names.
+/// Checks all parameters. Returns every error, in the order of the input.
 pub fn check_all<'a>(parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<ParameterError> {
     let mut seen = std::collections::BTreeSet::new();
     let check_one = |(name, value): (&'a str, &'a str)| {

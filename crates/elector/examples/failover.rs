@@ -28,7 +28,7 @@ struct FailoverOptions {
     /// The kubeconfig for the sidecars.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The namespace of the Lease, which must exist.
+    /// An existing namespace for the Lease.
     #[arg(long)]
     namespace: String,
     /// The name of the Lease.

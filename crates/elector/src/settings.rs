@@ -16,7 +16,7 @@ pub struct Settings {
     pub namespace: String,
     /// The candidate's name, as shown to other candidates and to applications.
     pub name: String,
-    /// The pod's UID, because a later pod may have the same name.
+    /// The pod's UID, which tells this candidate from a later pod of the same name.
     pub uid: Option<String>,
     /// How long a leader may be silent before another candidate takes over, from 1 s to 1 h. Candidates of
     /// one election may have different values.

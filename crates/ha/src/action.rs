@@ -155,7 +155,8 @@ pub enum RouteAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum ServerAction {
-    /// Durably mark the promise as `Unrecorded`, then run initdb on the empty volume.
+    /// Durably note in the promise that the data is not in the record yet (`Unrecorded`), then run initdb on
+    /// the empty volume.
     Initialise,
     /// Remove a data directory that initdb created but that never entered the record. The driver checks again
     /// that the promise says `Unrecorded`.

@@ -67,7 +67,7 @@ pub struct Announcement {
     pub sent_at: Instant,
     /// The epoch of the newest record that the sender has seen.
     pub record_epoch: Epoch,
-    /// The generation of that record, or 0 if unknown.
+    /// The generation (write counter) of that record, or 0 if unknown.
     #[serde(default)]
     pub record_generation: u64,
     pub condition: Condition,
@@ -90,8 +90,8 @@ pub struct Announcement {
     /// The epoch whose leader the sender suspects. It seals itself once enough peers agree (pre-vote).
     pub suspects: Option<Epoch>,
     /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
-    /// for a timeout. It is set only if no older life on this volume can still run. In an election, the
-    /// sender's seal then also counts for the electorates in which it is the leader (§2).
+    /// for a timeout. It is set only if no older life on this volume can still run. While it is set, the
+    /// sender's seal also counts in elections for the electorates in which the sender is the leader (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,

@@ -69,7 +69,7 @@ pub enum Reason {
         epoch: Epoch,
         position: Position,
     },
-    /// The gate stays closed until enough standbys have flushed the first WAL record (I13).
+    /// The gate stays closed until enough standbys have flushed the epoch's first WAL record (I13).
     WaitingForQuorumFlush {
         flushed: usize,
         acks: u32,

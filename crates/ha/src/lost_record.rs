@@ -4,8 +4,8 @@
 //! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
 //! stopped writing it. So the lost record can no longer change, and the answers include every write that a
 //! member can ever learn of. The newest answer is therefore the newest record that any member ever used. A
-//! write that no member knows of had no effect: a winner stores its record before it acts, and the seals that
-//! elected it still hold its epoch. The record is restored with its epoch, so a running primary continues.
+//! write that no member knows of had no effect: a winner stores its record before it acts, and the members
+//! that elected it keep their seals. The restored record has the same epoch, so a running primary continues.
 //!
 //! **Which members must answer.** Every current member must answer, and so must every member that the newest
 //! record names, because a silent member may have won a newer term. The leader's recorded life (the life that

@@ -122,9 +122,9 @@ pub(crate) struct Reported {
 }
 
 impl Reported {
-    /// Whether the report counts for the electorates of the recorded leader's term. It must come from the
-    /// leader's life that the record names, or from a later life of that member that knows that the older
-    /// ones have ended (§2).
+    /// For a report from the recorded leader: whether it counts for the electorates of that leader's term. It
+    /// must come from the life that the record names, or from a later life that knows that the older ones
+    /// have ended (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)

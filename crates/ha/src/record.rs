@@ -31,7 +31,8 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The Kubernetes node. The volume's lock excludes an older life only on the same node.
+    /// The Kubernetes node. A new life locks the volume, which proves that the older life has ended only if
+    /// both ran on the same node.
     pub node: String,
     /// This life has stopped PostgreSQL cleanly and sealed itself, so a later life that holds the volume's
     /// lock may lead on any node. This is the last write of a leader that terminates without a successor.
@@ -124,7 +125,8 @@ pub struct Record {
     /// The total number of terms, including those dropped from `history`.
     #[serde(default)]
     pub history_count: u64,
-    /// The length of the lease in milliseconds, counted from each renewal. None in quorum mode.
+    /// In asynchronous mode, the leader's authority is a lease that lasts this many milliseconds from each
+    /// renewal. `None` in quorum mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_millis: Option<u64>,
     /// In asynchronous mode, how far the leader had written when it last renewed its lease. The lag of a

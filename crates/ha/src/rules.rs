@@ -26,7 +26,8 @@ pub enum Rule {
     PreVote,
     /// The gate opens only after w members have flushed the new primary's first WAL record (I13).
     GateAfterQuorum,
-    /// The gate opens only after the next transaction id was read (I13).
+    /// The gate opens only after the new primary's next transaction id was read for the record's `fence_xid`
+    /// (I13).
     GateAfterFenceXid,
     /// Older electorates stay until the epoch is committed, which needs a quorum in the new electorate (I8).
     KeepElectorates,
@@ -57,7 +58,8 @@ pub enum Rule {
     DeadlineBeforeRequest,
     /// A record of an older epoch than one seen before is rejected (§2).
     NewestRecord,
-    /// `synchronous_standby_names` is set only from a record that this agent has read, not a stored one (I9).
+    /// `synchronous_standby_names` is set only from a record that this agent has read from the API server,
+    /// not from the copy in its promise (I9).
     NamesOfReadRecord,
     /// A change of the electorate waits until the standby names of the previous change are in effect (I9).
     OneChangeAtATime,
@@ -75,7 +77,7 @@ pub enum Rule {
     LeaseAtWin,
     /// An agent gains the right to lead only by writing the lease, never by reading it (§5).
     OwnLease,
-    /// A member that has confirmed the holder of a lease starts no election for a while (§5).
+    /// In asynchronous mode, a member that has confirmed the leader starts no election for a while (§5).
     KeepGrant,
     /// In asynchronous mode a candidate must know how much WAL it lacks (§1.2).
     LagIsKnown,
@@ -95,7 +97,7 @@ pub enum Rule {
     FromRequest,
     /// The holder stops at its deadline, without waiting to hear of another holder.
     OwnDeadline,
-    /// A candidate waits for the TTL of the record, not for its own.
+    /// A candidate waits for the TTL that is written in the Lease, not for the TTL of its own settings.
     RecordTtl,
     /// After a 409 the holder reads the Lease instead of assuming that its own earlier write succeeded.
     ConflictIsNoSuccess,

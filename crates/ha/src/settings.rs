@@ -56,7 +56,7 @@ pub struct Settings {
     pub fence: Duration,
     /// How long a standby may fail to keep up before it is removed from the electorate.
     pub shrink_after: Duration,
-    /// Asynchronous mode: the length of the lease, at least 15 s.
+    /// Asynchronous mode: the length of the leader's lease, which replaces the quorum. At least 15 s.
     pub lease: Duration,
     /// Preferences among equal candidates. Higher is better, and the default is 0.
     pub priorities: BTreeMap<MemberName, i32>,

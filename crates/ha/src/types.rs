@@ -178,7 +178,8 @@ pub fn application_name(incarnation: Incarnation) -> String {
     format!("m_{incarnation}")
 }
 
-/// A Lease's `resourceVersion`. `decide` only tests it for equality; `election` also orders it as a number.
+/// A Lease's `resourceVersion`. The module `decide` only tests it for equality; the module `election` also
+/// orders it as a number.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Version(pub String);

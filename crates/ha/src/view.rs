@@ -195,10 +195,11 @@ pub enum Postgres {
 #[serde(rename_all = "camelCase")]
 pub struct Peer {
     pub announcement: Announcement,
-    /// When the announcement arrived.
+    /// When the announcement, the message in which the peer regularly reports its state, arrived.
     pub heard_at: Instant,
-    /// The `sent_at` of our newest announcement in this boot that the peer has echoed. The peer heard us
-    /// after that instant, so deadlines can safely count from it (§5).
+    /// A peer echoes the `sent_at` of the announcements that it receives. This is the newest echo of one that
+    /// we sent in this boot. The peer heard us after that instant, so deadlines can safely count from it
+    /// (§5).
     pub confirmed_at: Option<Instant>,
     /// Since the last announcement, the connections to the peer were reset and a new one was refused.
     pub refused: bool,

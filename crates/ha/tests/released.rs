@@ -33,7 +33,7 @@ fn promises() {
 fn announcements() {
     for sample in samples("announcements") {
         let mut said: Value = read(&sample);
-        // This field travels in the same message, but `crates/agent` parses it.
+        // This field is in the same message but not in `Announcement`: `crates/agent` parses it.
         said.as_object_mut().unwrap().remove("divergedWal");
         assert_kept::<Announcement>(&sample, &said.to_string());
     }

@@ -37,7 +37,7 @@ impl Calls {
     }
 
     /// Whether the namespace is known to be terminating. A finalizer that is added in such a namespace may
-    /// never be removed.
+    /// never be removed, because Kubernetes also deletes the Role of a namespaced operator.
     pub async fn is_namespace_terminating(&self, name: &str) -> bool {
         let api = Api::<Namespace>::all(self.client().clone());
         let namespace = self.send("get namespace", api.get_metadata(name)).await;

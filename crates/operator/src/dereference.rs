@@ -1,7 +1,7 @@
 //! Step 1 of a reconciliation: reads all that a decision needs from the API server, and changes nothing.
 //!
-//! EndpointSlices are read *before* pods. Any pod in a slice existed before the slice was written, so if the
-//! later pod list lacks it, the pod is really gone (K3).
+//! EndpointSlices are read *before* pods. A pod that a slice lists existed before the slice was written. So
+//! if the later pod list lacks that pod, it is really gone and not just too new (K3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. Unless `allow_host_access` is set, this ignores the pod template that is
-/// stored for rollbacks if it gives more access to the node than the running members have.
+/// Reads the objects of a cluster. The pod template that is stored for rollbacks is ignored if it gives more
+/// access to the node than the running members have, unless `allow_host_access` is set.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,

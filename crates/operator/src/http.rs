@@ -1,7 +1,7 @@
 //! Serves `/healthz`, `/readyz` and `/metrics`.
 //!
-//! A replica of the operator is ready even while another one leads, because a rolling update of the
-//! Deployment waits until new replicas are ready.
+//! A replica of the operator is ready even while another one leads. Otherwise a rolling update of the
+//! Deployment would hang, because the old leader is stopped only once a new replica is ready.
 
 use std::{
     convert::Infallible,

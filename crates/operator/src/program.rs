@@ -1,7 +1,7 @@
 //! The program `matriarch-operator`: parses the command line, starts the operator and reports how it ended.
 //!
-//! This is part of the library, so that the real binary and the one that the tests build share one
-//! compilation of the operator.
+//! This is part of the library, so that the operator is compiled only once for both the real binary and the
+//! one that the tests build.
 
 use std::process::ExitCode;
 

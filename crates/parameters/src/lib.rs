@@ -2,9 +2,9 @@
 //! users' lines of `pg_hba.conf` ([`hba`]).
 //!
 //! The operator owns the parameters on which durability, elections, access and log parsing rely
-//! (`docs/protocol.md` §2 "Settings"). The admission rules and the agent share these tables, so that they
-//! accept the same input. Neither of these two may depend on the other, so this is a separate crate without
-//! dependencies.
+//! (`docs/protocol.md` §2 "Settings"). The admission rules (crate `api`) and the agent's configuration writer
+//! (crate `postgres`) share these tables, so that they accept the same input. Neither crate may depend on the
+//! other, so the tables are in a separate crate without dependencies.
 
 pub mod hba;
 

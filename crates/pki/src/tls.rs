@@ -31,7 +31,7 @@ pub enum TlsError {
     NoCertificate,
     #[error("cannot read the private key")]
     Key(#[source] rustls_pki_types::pem::Error),
-    /// For example, only one of the two was replaced in the Secret.
+    /// For example, the certificate was replaced in the Secret, but its key was not.
     #[error("certificate and private key do not belong together")]
     Mismatch(#[source] RustlsError),
     #[error("cannot trust an authority of the bundle")]

@@ -16,8 +16,8 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const PREPARE: &str =
     "BEGIN READ WRITE; SET LOCAL session_replication_role = replica; SET LOCAL lock_timeout = 0;
     DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";
-/// This query and [`INDEXES`] skip exclusively locked relations, because a prepared transaction keeps its
-/// locks through a restore and would block them.
+/// This query and [`INDEXES`] skip exclusively locked relations. In a restored backup, a prepared transaction
+/// may still hold such a lock, and the check would wait for it forever.
 const TABLES: &str = "
     WITH tables AS MATERIALIZED (
         SELECT c.oid FROM pg_class c JOIN pg_am a ON a.oid = c.relam

@@ -164,8 +164,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
                 return Err(DatabasesError::Privileged(role.name.clone()));
             }
             let chosen = role.password.as_ref().is_some_and(|password| !password.generated);
-            // Clients may rely on the current password. So replace it only if the user chose the new one, or
-            // if the current one is missing or was set for an earlier resource.
+            // The role is adopted, and clients may rely on its password. So replace the password only if the
+            // user chose the new one, or if the current one is missing or was set for an earlier resource.
             let free = existing
                 .password
                 .as_ref()
@@ -228,8 +228,8 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Grants also cover tables that the owner creates later. Revoking these grants must name the same owner,
-    // so the registry keeps that name even if the database gets a new owner.
+    // Grants include default privileges for tables that the owner creates later. Revoking those must name the
+    // same owner, so the registry keeps that name even if the database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())

@@ -145,7 +145,8 @@ pub(crate) fn list_entries(
     Ok(found)
 }
 
-/// Tokio's mutex is fair, so waiters get it in the order in which they asked.
+/// Orders the calls of [`run_in_order`]. Tokio's mutex is fair, so waiters get it in the order in which they
+/// asked.
 static ORDER: LazyLock<Arc<Mutex<()>>> = LazyLock::new(Arc::default);
 
 /// Runs work on small files of the data directory (settings, signal files, markers, histories) on a blocking

@@ -4,9 +4,9 @@
 //! password differs, a user has changed it by SQL, and it is kept.
 //!
 //! A verifier of the last applied password is stored in the database, so that it survives a failover. It is
-//! stored as the password of a *marker role*, an extra role that cannot log in, so only superusers can read
-//! it. One transaction updates both the account and its marker role. No statement may contain a cleartext
-//! password. Tested by `tests/servers/passwords.rs`.
+//! stored as the password of a *marker role*, an extra role that cannot log in, because only superusers can
+//! read passwords. One transaction updates both the account and its marker role. No statement may contain a
+//! cleartext password. Tested by `tests/servers/passwords.rs`.
 
 use std::fmt;
 

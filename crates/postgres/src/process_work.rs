@@ -1,8 +1,8 @@
 //! Measures whether processes make progress, using the kernel's counters.
 //!
 //! A server answers no queries during recovery or its shutdown checkpoint. Its CPU time grows even if it
-//! mostly waits for flushes, but stops growing if it hangs. The byte count is only for display, because a
-//! flush does not change it. Tested by `tests/servers/slow.rs`, too.
+//! mostly waits for flushes, but stops growing if it hangs. The byte count is only for display, because it
+//! also stands still during a long flush. Tested by `tests/servers/slow.rs`, too.
 
 use std::path::Path;
 
@@ -35,8 +35,8 @@ impl ProcessWork {
 
     /// The work of the startup process and the checkpointer, or of the postmaster if neither exists yet.
     ///
-    /// Client backends are left out, because they may compute forever, and each rejected connection is a new
-    /// process.
+    /// Client backends are left out, because their work would hide a hang: a query may compute forever, and
+    /// each rejected connection starts a new process.
     pub fn of_server(postmaster: i32) -> Option<Self> {
         let children = procfs::children(postmaster, "").ok()?;
         let workers: Vec<i32> =

@@ -37,8 +37,9 @@ impl Child {
     }
 }
 
-/// Lists the children of `parent`. Zombies are included, without a title, because the postmaster may start a
-/// replacement once it has reaped them. Processes that exit meanwhile or are hidden are left out.
+/// Lists the children of `parent`. Zombies are included, without a title: callers must not treat them as
+/// gone, because the postmaster may start a replacement once it has reaped them. Processes that exit
+/// meanwhile or are hidden are left out.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {

@@ -2,8 +2,8 @@
 //!
 //! Objects of the application that a user has dropped are not created again. A member's role may only
 //! replicate and call the functions that `pg_rewind` needs. The statements do not wait for standbys
-//! (`synchronous_commit = local`). So the caller must run them before the gate opens, and wait until a quorum
-//! has flushed a later WAL record (I13). Tested by `tests/servers/roles.rs`.
+//! (`synchronous_commit = local`). So the caller must run them while the gate is closed, and open it only
+//! after a quorum has flushed a later WAL record (I13). Tested by `tests/servers/roles.rs`.
 
 use std::collections::BTreeSet;
 

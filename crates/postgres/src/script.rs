@@ -87,7 +87,8 @@ struct StatementState {
     words: Vec<String>,
     /// The previous word in lower case.
     last_word: String,
-    /// The number of open parentheses. A semicolon inside them, as in a rule, does not end the statement.
+    /// The number of open parentheses. A semicolon inside them, as in `CREATE RULE`, does not end the
+    /// statement.
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,

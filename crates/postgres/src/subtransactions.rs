@@ -5,8 +5,8 @@
 
 use crate::session::{Session, SqlError, column};
 
-/// Describes sessions with such a transaction by their columns in `pg_stat_activity`. PostgreSQL 15 does not
-/// show subtransactions, so there it returns the oldest transaction that writes.
+/// Returns the PID, role and start time of such transactions, as text. PostgreSQL 15 does not show
+/// subtransactions, so there it returns the oldest transaction that writes.
 pub async fn find_overflowed(session: &Session) -> Result<Vec<String>, SqlError> {
     const WHAT: &str = "find transactions with many savepoints";
     const SHOWN: &str = "\

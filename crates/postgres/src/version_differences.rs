@@ -1,7 +1,8 @@
 //! Lists the differences between PostgreSQL's major versions in the facts P1–P30 (`docs/protocol-facts.md`).
 //!
-//! Only differences on which code depends are here. The tests of each fact in `tests/servers` run on every
-//! supported version and expect what these functions return, so that they fail when a release changes a fact.
+//! Only differences on which code depends have a function. The tests of each fact in `tests/servers` run on
+//! every supported version and expect what these functions return, so that they fail when a release changes a
+//! fact.
 //!
 //! | fact | 15 | 17 | 18 | 19 |
 //! |---|---|---|---|---|

@@ -1,7 +1,8 @@
 //! Computes segment names and record boundaries in the write-ahead log.
 //!
-//! PostgreSQL's tools do not print where a record ends (P23). An end that is too low would lose an
-//! acknowledged commit. Tested on servers by `tests/servers/seal.rs`.
+//! PostgreSQL's tools do not print where a record ends (P23). Elections compare where the members' WAL ends,
+//! so computing too low an end could lose an acknowledged commit. Tested on servers by
+//! `tests/servers/seal.rs`.
 
 use ha::{Lsn, Timeline};
 

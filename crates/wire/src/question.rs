@@ -1,8 +1,9 @@
 //! A question to an agent, and its answer. A client sends it on the peer channel, which otherwise carries the
 //! members' announcements of their state.
 //!
-//! An agent that does not know a question closes the connection. So a new kind of answer needs a new
-//! question, and the form of an existing answer never changes.
+//! The client and the agent may be of different versions. So the form of an existing answer never changes,
+//! and a new kind of answer needs a new question. An agent that does not know a question closes the
+//! connection.
 
 use ha::Kept;
 use serde::{Deserialize, Serialize};

@@ -150,7 +150,8 @@ impl CrashScenario {
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
-                // A restarted agent has never heard the dead primary, so it waits the full detection time.
+                // Shorten the detection time. A restarted agent waits for all of it, because it has never
+                // heard the dead primary.
                 cluster.apply_settings(FAST_FAILOVER);
                 diverge(cluster).await?;
             }
@@ -200,7 +201,8 @@ impl CrashScenario {
             let (killed, restarted) = cluster.steps.killed();
             if matches!(self, Self::Rewind | Self::BlockedWrites) {
                 let (layout, address) = (&cluster.member("pg-0").layout, cluster.member("pg-0").address);
-                // Check `is_dirty` before and after connecting, because the directory may be replaced.
+                // PostgreSQL must not run on a half-rewound (dirty) directory. Check before and after
+                // connecting, because the agent may repair or replace the directory in between.
                 let started = is_dirty(layout) && listens(address) && is_dirty(layout);
                 anyhow::ensure!(!started, "a directory that is half rewound was started");
             }

@@ -1,7 +1,8 @@
 //! Tests that the leader creates the roles and databases of PostgresRoles and PostgresDatabases and reports
 //! them in the status, and that they survive a failover.
 //!
-//! Fails if a leader never reads the Secret or omits its report, or if the next leader creates a role again.
+//! Fails if a leader never reads the Secret in which the operator lists them, or omits its report, or if the
+//! next leader creates a role again.
 
 use api::databases::{FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 use api::names;

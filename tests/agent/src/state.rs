@@ -124,7 +124,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
 
 async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: Option<&Record>) -> Value {
     if !member.runs() {
-        // The next scenario checks what this member left behind.
+        // The volume of a stopped member is checked by the next scenario.
         return "gone".into();
     }
     let (Some(promise), Some(record)) = (promise, record) else { return "no promise or no record".into() };

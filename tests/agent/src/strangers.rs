@@ -26,7 +26,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
-    // With a short detection time, members that cannot hear each other elect quickly.
+    // Shorten the detection time, so that even a brief loss of contact would show as an election.
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.start_both().await?;
     let epoch_and_leader = || {

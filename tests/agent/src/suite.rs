@@ -167,7 +167,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // These clusters start beside the reference cluster, and wait for its run of each scenario.
+    // The first clusters with kills start together with the reference cluster. Before each scenario, they
+    // wait for its reference run.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
@@ -204,7 +205,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
         "{passed} times killed, {missed} steps never came again, {:.1} s",
         start.elapsed().as_secs_f64()
     );
-    // Some steps, such as maintenance, depend on timing. Most must occur, or nothing is tested.
+    // Some steps, such as maintenance, depend on timing and may not recur after the reference run. No agent
+    // is killed then, so too many such misses fail the suite.
     if missed * 3 > passed {
         println!("too many steps never came");
         failed += 1;

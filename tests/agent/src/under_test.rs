@@ -30,7 +30,7 @@ pub fn main() -> ExitCode {
                 steps::set_watcher(report_step);
             }
             telemetry::init().unwrap();
-            // Use a kubeconfig, because the test may not write the files of a service account.
+            // Use a kubeconfig, because the test has no permission to create a service account's files.
             agent::run::run(*config, Origin::Infer)
         }
         mode => AgentCli { mode }.run(),

@@ -7,9 +7,9 @@
 //! effective settings are equal.
 //!
 //! pgbench (`simple-update`, prepared) alternates between the two primaries every two seconds, because the
-//! speed of a shared machine varies by more than an agent's overhead. Both pairs run all the time, so the
-//! comparison hides what an idle agent costs. Each repetition therefore ends by measuring the memory and CPU
-//! time of every idle agent and supervisor.
+//! speed of a shared machine varies by more than an agent's overhead. The agents keep running during the bare
+//! pair's turns, so the comparison hides what an idle agent costs. Each repetition therefore ends by
+//! measuring the memory and CPU time of every idle agent and supervisor.
 //!
 //! Targets: at least 97 % of the bare pair's commits; at most 20 MiB and under 1 % of a core per agent.
 

@@ -94,7 +94,7 @@ pub(crate) struct WriterIdentity {
     pub(crate) writer: String,
     pub(crate) mode: ConnectionMode,
     pub(crate) host: String,
-    /// The table's name, which is also the prefix of the other workloads' tables.
+    /// The table for single rows. The other workloads' tables have this name as their prefix.
     pub(crate) table: String,
     #[serde(default)]
     pub(crate) workload: Workload,

@@ -3,8 +3,8 @@
 //!
 //! Each write attempt has one of three outcomes. An `ok` write must be in the database exactly once, an
 //! `error` write must be absent, and an `unknown` write may be present or absent. The client must never count
-//! an unknown outcome as `ok` or `error` (tested in `outcome` and `real`). It must never lose an outcome
-//! either, so `journal` writes each line at once.
+//! an unknown outcome as `ok` or `error` (see the tests in `outcome.rs` and `real.rs`). It must never lose an
+//! outcome either, so `journal` writes each line at once.
 
 mod arguments;
 mod attempt;

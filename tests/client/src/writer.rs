@@ -1,9 +1,9 @@
 //! Makes numbered write attempts at a steady pace.
 //!
-//! A writer normally simulates one client, and logs each attempt before it begins the next. A writer with
-//! fresh connections can also simulate many independent clients, which do not wait for each other. It then
-//! starts each attempt on schedule, or at most 50 ms late while earlier attempts hang. A hanging attempt
-//! therefore cannot hide what new clients experience (coordinated omission).
+//! A writer normally simulates one client, and logs each attempt before it begins the next. A writer that
+//! connects anew for each attempt can also simulate many independent clients, which do not wait for each
+//! other. It then starts each attempt on schedule, or at most 50 ms late while earlier attempts hang. A
+//! hanging attempt therefore cannot hide what new clients experience (coordinated omission).
 
 use std::sync::Arc;
 use std::time::Duration;

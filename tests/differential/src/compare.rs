@@ -144,7 +144,7 @@ pub(crate) fn differences(model: &Model, observed: &RealState) -> String {
         expected.flushed.retain(|standby, _| !frozen(standby));
         if let Some(seen) = &mut seen {
             seen.flushed.retain(|standby, _| !frozen(standby));
-            // A diverged standby briefly reports `streaming`, for longer on a slow machine (P12).
+            // Ignore a diverged standby's stream: it reports `streaming` for an unpredictable time (P12).
             if expected.streams_from.is_none() && model.follows_other_branch(m) {
                 seen.streams_from = None;
             }

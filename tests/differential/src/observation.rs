@@ -107,8 +107,8 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
-                // Extra history files make a promotion jump over timelines. Skip these empty timelines,
-                // because it depends on timing whether the history lists them.
+                // To reach a chosen timeline, a promotion jumps over those for which history files were
+                // planted. Ignore these empty timelines: whether the history lists them depends on timing.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }

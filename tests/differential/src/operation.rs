@@ -179,7 +179,8 @@ impl Model {
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // After a timeline switch, the timeline of the next start depends on page flushes.
+                    // The control file must show the WAL's last timeline. If it lags behind a timeline
+                    // switch, the timeline of the next start depends on page flushes.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -230,8 +231,8 @@ impl Model {
             // Only hand-written sequences suspend the checkpointer. In a random sequence, a later operation
             // that needs a checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
-            // Freeze one standby at a time: a thaw advances the model's time, which may end a stream. Do not
-            // freeze a paused standby, because it would not reconnect.
+            // Freeze one standby at a time: a thaw advances the model's time, which may end another frozen
+            // standby's stream. Do not freeze a paused standby, because it would not reconnect.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)

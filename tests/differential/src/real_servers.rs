@@ -262,8 +262,8 @@ impl RealServers {
             let planned = planted_files::plan(&wal, end.timeline, Timeline(target))?;
             planted_files::write(&wal, end, &planned)?;
             if above.is_multiple_of(2) {
-                // An agent reads the record again at this point. Simulate that delay, in which the startup
-                // process may find the new history files.
+                // An agent reads the record again at this point. In half of the cases, simulate that delay,
+                // in which the startup process may find the new history files.
                 tokio::time::sleep(TIMELINE_DISCOVERY_DELAY).await;
             }
         }

@@ -155,7 +155,8 @@ impl RealServer {
     }
 
     /// Terminates the WAL receivers with SIGTERM, as an agent does before an election (a seal).
-    /// `pg_terminate_backend` cannot terminate them, and a paused startup process leaves them running.
+    /// `pg_terminate_backend` cannot terminate them, and the startup process, which normally does, may be
+    /// paused.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();

@@ -34,7 +34,7 @@ struct Arguments {
     /// How many sequences run concurrently.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// Instead, put deliberate errors into the model, and check that a fixed sequence finds each.
+    /// Only check that a fixed sequence finds each deliberate error that can be put into the model.
     #[arg(long)]
     misreadings: bool,
     /// Show a difference as it was found, without shrinking the sequence.

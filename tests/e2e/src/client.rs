@@ -1,7 +1,7 @@
 //! Runs the test client in a pod, and reads its results.
 //!
-//! The client's writers log every attempt to write. A gap is a pause between a writer's acknowledged writes.
-//! To judge the logs means to compare them with the database.
+//! The client's writers log every attempt to write; the basic workload inserts single rows. A gap is a pause
+//! between a writer's acknowledged writes. To judge the logs means to compare them with the database.
 
 mod verdict;
 
@@ -52,7 +52,7 @@ pub(crate) struct ServerState {
 #[derive(Debug, Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options, not a state")]
 pub(crate) struct ClientOptions {
-    /// The host to write through instead of `pgwrite`.
+    /// The host to write through instead of the Service `pgwrite`.
     pub(crate) host: Option<String>,
     /// A host that an additional reader connects to.
     pub(crate) read_host: Option<String>,

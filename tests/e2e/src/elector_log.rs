@@ -34,7 +34,7 @@ pub(crate) struct ElectorAnswer {
 
 type Logs = Arc<Mutex<BTreeMap<String, BTreeSet<ElectorAnswer>>>>;
 
-/// Follows the logs of every pod of an application until it is dropped.
+/// Follows the logs of every pod of an application. Dropping this value stops that.
 pub(crate) struct ElectorLog {
     pods: Api<Pod>,
     selector: ListParams,

@@ -1,4 +1,5 @@
-//! Checks that the label, the record, `pgwrite`, the status and PostgreSQL itself name the same primary.
+//! Checks that the label `role`, the record, the Service `pgwrite`, the status and PostgreSQL agree on the
+//! primary.
 
 use std::time::Duration;
 

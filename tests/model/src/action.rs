@@ -1,4 +1,4 @@
-//! A compact form of the actions that `ha::decide` returns.
+//! The model checker's compact form of the actions that `ha::decide` returns.
 
 use std::sync::Arc;
 

@@ -59,7 +59,8 @@ impl Model for ProtocolModel {
     }
 }
 
-/// A macro, because stateright takes function pointers, which cannot capture the invariant.
+/// Builds one property per invariant. This is a macro because stateright takes function pointers, which
+/// cannot capture the invariant.
 macro_rules! never {
     ($($rule:ident),*) => {
         vec![$(Property::always(describe(Violation::$rule), |_: &ProtocolModel, state: &ModelState| {

@@ -163,7 +163,7 @@ impl ModelState {
         let leading = member.primary().is_some();
         if leading && matches!(act, ModelAction::Swap(..) | ModelAction::SetNames(_) | ModelAction::OpenGate)
         {
-            // A running primary no longer needs the proof of its win, so `decide` drops it.
+            // A running primary no longer needs its fence token, so the protocol's `decide` drops it.
             member.token = None;
         }
         match act {

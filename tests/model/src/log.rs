@@ -1,4 +1,4 @@
-//! The write-ahead log of one member: at most ten records, each one unit of LSN long.
+//! The write-ahead log of one member in the model checker: at most ten records, each one unit of LSN long.
 //!
 //! Each record has a unique id, so the model can compare two logs by content. PostgreSQL itself compares only
 //! timelines ([`ModelWal::attaches_to`]). Everything that is written counts as flushed, because members

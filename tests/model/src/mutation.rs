@@ -78,7 +78,8 @@ impl ModelMutation {
             name: "start-as-master",
             what: "a recorded leader starts as primary without a fresh authority: one life, one process here",
             bound: None,
-            // With `HeardGeneration` on, the leader would be fenced and restarted forever, beyond any bound.
+            // `HeardGeneration` must be off too. Otherwise the leader would be fenced and restarted forever,
+            // which exceeds any bound.
             switch: |r, _| *r = r.without(Rule::StartAsStandby).without(Rule::HeardGeneration),
         },
         Self {

@@ -13,7 +13,7 @@ use crate::state::{ModelServer, ModelState};
 /// One atomic step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ModelStep {
-    /// A member carries out one action that `decide` returned.
+    /// A member carries out one action that `ha::decide` returned.
     Does(MemberIndex, ModelAction),
     /// The answer to a member's successful compare-and-swap arrives.
     Answer(MemberIndex),

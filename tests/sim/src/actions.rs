@@ -171,7 +171,8 @@ impl World {
         }
     }
 
-    /// Stores the won record in the promise. False if the agent's newest record no longer matches the token.
+    /// Stores the won record in the promise. False if the agent's newest record no longer matches the fence
+    /// token.
     fn keep_won(&mut self, m: usize, fence: &FenceToken, timeline: Timeline) -> bool {
         let Some(member) = self.members.get_mut(m) else { return false };
         let Some(pod) = &member.pod else { return false };

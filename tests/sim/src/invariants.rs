@@ -114,8 +114,8 @@ impl World {
         }
     }
 
-    /// Checks that two unfrozen primaries never both have open gates for longer than `settings.fence` plus
-    /// 2 s (I15).
+    /// Checks that two unfrozen primaries never both have open gates for longer than `settings.fence` plus 5%
+    /// and 2.5 s (I15).
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -174,7 +174,7 @@ impl World {
             return;
         }
         let Some(data) = self.data(m) else { return };
-        // Two logs that share a record also share everything before it.
+        // Comparing the last record is enough: two logs that share a record also share everything before it.
         let all = self.oracle.relied_on.len();
         if data.wal.at(all).map(|rec| rec.id) == self.oracle.relied_on.last().copied() {
             return;
@@ -380,9 +380,9 @@ impl World {
             || member.promise.catching_up.is_some()
             || member.promise.bootstrap == Bootstrap::Unrecorded;
         let leads = record.names(&id);
-        // The recorded leader may be a zombie, an old server that ran on beside its member's new life. If it
-        // has ended, the data that only it held is already lost. This wipe is not the cause, and a human must
-        // handle the loss (§2).
+        // The recorded leader may be a zombie, an old server that ran on beside its member's new life. If the
+        // zombie has ended, the data that only it held is already lost. This wipe is not the cause, and a
+        // human must handle the loss (§2).
         let gone =
             self.members.iter().any(|life| life.zombie && life.pod.is_none() && record.names(&life.id()));
         if needed && (!half || leads) {
@@ -501,8 +501,8 @@ impl World {
     }
 
     /// The member that holds the data of this record's leader; usually `m`, which sent the swap. But the
-    /// volume may have moved to another member before the request arrives, or the sender may run on as a
-    /// zombie with newer data.
+    /// volume may have moved to another member before the request arrives, or the sender may run on with
+    /// newer data beside its member's new life.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;

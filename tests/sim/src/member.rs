@@ -3,8 +3,8 @@
 //! **Clocks.** Each member has a `CLOCK_BOOTTIME` with its own offset and a rate of 0.9 to 1.1, which never
 //! goes back. After a suspend, the clock has jumped ahead. After a virtual machine was paused, the clock
 //! resumes where it stopped (`World::thaw`), which only quorum mode tolerates (§1.2). The wall clock is not
-//! modeled, because no decision uses it, so the fault `clock` normally has no effect. The mutation
-//! (deliberate bug) `wall-clock` shows what would happen if a deadline depended on the wall clock.
+//! modeled, because no decision uses it, so a fault that steps it has an effect only under the mutation
+//! (deliberate bug) `wall-clock`, which makes deadlines depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,7 +206,8 @@ pub struct Agent {
     /// The time of the decision that `World::wake_agent` scheduled last.
     pub wakeup_at: u64,
     pub peers: BTreeMap<MemberName, Peer>,
-    /// The write route as last read. The outer `None` means that it has not been read yet.
+    /// The epoch and boot in the write Service's EndpointSlice, as last read. The outer `None` means that it
+    /// has not been read yet.
     pub route: Option<Option<(Epoch, Boot)>>,
     pub pending: Option<Pending>,
     pub busy: Option<LongAct>,

@@ -28,7 +28,8 @@ pub struct WorldRules {
     pub new_incarnation: bool,
     /// The end of a standby's WAL is measured, not inferred from a sleeping startup process (P8).
     pub measure_end: bool,
-    /// History files are written before a promotion, so that PostgreSQL takes the recorded timeline (P11).
+    /// Timeline history files are written before a promotion, so that PostgreSQL takes the recorded timeline
+    /// (P11).
     pub plant_timelines: bool,
     /// Those history files are removed if the promotion does not complete (P11).
     pub remove_planted: bool,
@@ -38,11 +39,11 @@ pub struct WorldRules {
     pub close_gate: bool,
     /// Every process of an older life has ended before a start (P7).
     pub end_every_process: bool,
-    /// A compare-and-swap names the version of the snapshot that was decided on.
+    /// A compare-and-swap expects the version of the record on which the decision was based.
     pub snapshot_version: bool,
     /// A leader of an older epoch cannot move the write route, the EndpointSlice of `pgwrite` (S5).
     pub route_guard: bool,
-    /// A rewind is marked on the promise before it begins (§4 step 10).
+    /// The promise file notes a rewind before the rewind begins (§4 step 10).
     pub mark_rewinding: bool,
     /// `restore_command` is cleared before a promotion (§4 step 6).
     pub strip_restore: bool,
@@ -57,10 +58,10 @@ pub struct WorldRules {
     pub give_up_spare_only: bool,
     /// The operator reads the record once more before it gives up a volume (K14, S6).
     pub give_up_rereads: bool,
-    /// A lost record is restored only after all members have answered (§2).
+    /// A lost record is restored only after all members have reported their copies of it (§2).
     pub rebuild_with_all: bool,
-    /// A member answers about a lost record only after it has found the record missing itself, and while it
-    /// has no write pending (§2).
+    /// A member reports its copy of a lost record only after it has found the record missing itself, and
+    /// while it has no write pending (§2).
     pub rebuild_closed: bool,
     /// The operator creates an empty Lease before it asks the members about a lost record, and restores the
     /// record only into that same Lease (§2).
@@ -140,7 +141,7 @@ pub struct Mutation {
     pub focus: &'static [&'static str],
     /// The mutation is tested in asynchronous mode.
     pub asynchronous: bool,
-    /// Only liveness fails without the rule (L1), because other rules prevent a loss.
+    /// With the rule off, the cluster only stalls (L1), because other rules prevent a loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
 }
@@ -159,7 +160,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
 }
 
 impl Mutation {
-    /// All rules except this one.
+    /// The switches with only this mutation's rule off.
     pub fn rules(&self) -> (Rules, WorldRules) {
         let (mut rules, mut world) = (Rules::default(), WorldRules::default());
         self.switch_off(&mut rules, &mut world);

@@ -1,11 +1,11 @@
 //! Models zero, one or two operator processes, each of the current or an older version, with a lagging cache.
 //!
-//! Only its part in the protocol is modeled. It writes the users' settings for the members, empties the write
-//! route (the write Service's endpoint) when the pod behind it is gone (K3), deletes ("gives up") a volume
-//! whose node is gone (K14), and creates the record. In the product a Lease lets only one process act. Here
-//! both may act, because safety must not depend on that Lease. The operator is often down for a while, since
-//! a failover must not need it: members use the last settings that reached them (§1.4). After the cluster has
-//! recovered, the operator must write nothing (L2).
+//! Only the operator's part in the protocol is modeled. It writes the users' settings for the members,
+//! empties the write route (the write Service's endpoint) when the pod behind it is gone (K3), deletes
+//! ("gives up") a volume whose node is gone (K14), and creates the record. In the product a Lease lets only
+//! one process act. Here both may act, because safety must not depend on that Lease. The operator is often
+//! down for a while, to test that a failover does not need it: members use the last settings that reached
+//! them (§1.4). After the cluster has recovered, the operator must write nothing (L2).
 //!
 //! As in the product, the record exists before the first pod, and the current version restores a deleted
 //! record from the members' copies (`lost_record.rs`). The older version replaces a deleted record with an
@@ -53,7 +53,7 @@ pub(crate) struct OperatorProcess {
 pub struct Operators {
     pub(crate) dice: Dice,
     pub(crate) copies: Vec<OperatorProcess>,
-    /// Attempts to restore a lost record, with the answers so far.
+    /// Attempts to restore a lost record, with the copies that the members have sent so far.
     pub(crate) attempts: BTreeMap<u64, RebuildAttempt>,
     /// Why the last attempt to restore the record failed.
     pub(crate) not_rebuilt: Option<NotRebuilt>,
@@ -242,7 +242,7 @@ impl World {
             }
         }
         let paused = !copy.older && all.settings.paused;
-        // The record and the route come from the cache, but the pods are listed without it.
+        // The record and the route come from the cache, but the list of pods is always current.
         if let Some(CachedView { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
             self.check_route(all, copy.older, &record, route);
             let writable =

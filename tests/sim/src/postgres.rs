@@ -234,7 +234,7 @@ impl World {
         let Some(data) = &mut member.data else { return };
         let (mut end, read) = (data.wal.position(), replayed >= data.wal.end());
         if !rules.measure_end {
-            // With `measure_end` off, the position where replay is stalled counts as the end of the log (P8).
+            // A deliberate bug: the position where replay is stalled counts as the end of the log (P8).
             end = data.wal.position_of(replayed);
         } else if !read {
             // The driver ends sessions that hold up replay, and resumes a paused one.
@@ -291,8 +291,9 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Removes the timeline history files that the agent wrote to steer a promotion that never finished. This
-    /// happens before every start and every change of upstream (P11).
+    /// Before a promotion, the agent writes ("plants") history files to make PostgreSQL skip their timelines.
+    /// This removes those of a promotion that never finished. It runs before every start and every change of
+    /// upstream (P11).
     pub fn clear_planted(&mut self, m: usize) {
         let remove = self.world_rules.remove_planted;
         let Some(member) = self.members.get_mut(m) else { return };

@@ -83,7 +83,7 @@ impl World {
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // Once the record is missing, the agent only has the newest record that a decision has seen.
+            // The record has been deleted, so store the copy that the agent knew at its last decision.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {

@@ -24,9 +24,9 @@ pub struct Conn {
     pub sent: usize,
     /// When both ends could last reach each other.
     pub ok_at: u64,
-    /// When the last message to the standby arrives, so that no later one overtakes it.
+    /// The arrival time of the last message sent to the standby. No later message may arrive before it.
     pub to_standby: u64,
-    /// When the last message to the primary arrives, so that no later one overtakes it.
+    /// The arrival time of the last message sent to the primary. No later message may arrive before it.
     pub to_primary: u64,
 }
 
@@ -48,7 +48,8 @@ impl World {
         if paused {
             return;
         }
-        // Find the upstream by its boot: the address leads to that pod, even if a new pod has the same name.
+        // A real standby connects to an IP address, which does not lead to a new pod with the same name. So
+        // find the upstream by its boot.
         let life = |other: &Member| other.boot() == Some(upstream.boot);
         let p = self.members.iter().position(life);
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };

@@ -23,7 +23,8 @@ const SETTLING: u64 = 5 * SECOND;
 /// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// The relative frequency of each fault in `SeedKind::focus`. Those of the other faults add up to about 500.
+/// A run can focus on some faults (`SeedKind::focus`), each of which then gets this relative frequency. The
+/// frequencies of the other faults add up to about 500.
 const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub struct SeedOutcome {
     /// asynchronous failover may lose (§1, §2, §4 step 10).
     pub waits_for_human: bool,
     pub forced: u64,
-    /// How many WAL records forced promotions lost although clients relied on them.
+    /// The number of WAL records that clients relied on and that were lost in forced promotions.
     pub given_up: u64,
     /// Writes of the record in the last ten seconds, after the cluster has recovered.
     pub late_writes: u64,
@@ -103,7 +104,7 @@ pub fn digest(seed: u64, kind: SeedKind) -> u64 {
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
-    // With a focus, even seeds get only those faults, at longer intervals, so that each can run its course.
+    // Even-numbered seeds get only the focused faults, at longer intervals, so that each can run its course.
     world.sparse = !kind.focus.is_empty() && seed.is_multiple_of(2);
     for (weight, (name, ..)) in world.weights.iter_mut().zip(faults::FAULTS) {
         if kind.focus.contains(&name) {

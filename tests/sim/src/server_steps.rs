@@ -107,7 +107,8 @@ impl Data {
         }
         let common = self.wal.common(&source.wal);
         self.backup_label = self.wal.at(common).map(|rec| rec.timeline);
-        // The next start replays the source's WAL from the last common checkpoint, and fails if that is gone.
+        // The next start replays the source's WAL from the last common checkpoint, and fails if the source
+        // has already removed that WAL.
         self.unstartable = source.begins > 0 && common < source.begins + CHECKPOINT_DISTANCE;
         self.begins = source.begins;
         self.wal.records.truncate(common);
@@ -117,7 +118,7 @@ impl Data {
         // The directory needs WAL up to the source's insert position, and must stream the unflushed part.
         self.consistent_at = source.wal.end();
         self.control = source.control;
-        // `pg_rewind` copies the whole directory of WAL files.
+        // `pg_rewind` copies all of `pg_wal`, including history files that were planted for a promotion.
         self.planted.clone_from(&source.planted);
     }
 

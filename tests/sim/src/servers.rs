@@ -139,7 +139,8 @@ impl ModelServers {
         let life = member.pg_life().unwrap_or(0);
         // This WAL record stays unflushed until the next commit.
         self.write_other(m);
-        // Do not advance time, so that a commit that follows is still sent to a frozen standby.
+        // Do not advance time: the stream to a frozen standby would time out, and the commit that follows
+        // would not be sent to it.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 
@@ -427,7 +428,7 @@ impl ModelServers {
         usize::try_from(upstream.boot.0).ok()?.checked_sub(1)
     }
 
-    /// Whether this log holds a record that the other's lacks.
+    /// Whether the WAL of server `m` holds a record that the WAL of server `from` lacks.
     pub fn diverges(&self, m: usize, from: usize) -> bool {
         let (Some(ours), Some(theirs)) = (self.data(m), self.data(from)) else { return false };
         ours.wal.common(&theirs.wal) < ours.wal.end()

@@ -19,8 +19,9 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force, without
-    /// it if only the postmaster died. Returns the zombie's index, or `None` if the member is not a primary.
+    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force
+    /// (`whole_pod`), without the agent if only the postmaster died. Returns the zombie's index, or `None` if
+    /// the member is not a primary.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -167,7 +168,8 @@ impl World {
         }
     }
 
-    /// With `end_every_process` off, a starting server finds the WAL of old backends that still run.
+    /// Lets a server that starts while old backends still run find their WAL. This happens only if the
+    /// simulation has switched off `end_every_process`, the rule that the driver ends them first.
     pub fn start_over_zombies(&mut self, m: usize) {
         for z in self.zombies_beside(m) {
             self.merge_zombie_log(z);

@@ -106,7 +106,7 @@ impl LayerWriter {
 }
 
 /// Returns the SHA-256 of a file in hexadecimal. Uses `sha256sum`, because a debug build of xtask would need
-/// a minute for a root file system.
+/// a minute to hash a root file system.
 pub(crate) fn sha256(path: &Path) -> Result<String> {
     let line = command::output(Command::new("sha256sum").arg("--").arg(path))?;
     line.split_whitespace()

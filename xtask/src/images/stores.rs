@@ -53,7 +53,7 @@ fn reference(store: &str) -> String {
 
 fn of_program(cache: &Cache, store: &str, program: &Path) -> Result<(String, PathBuf)> {
     let config = Config { entrypoint: vec!["/server".to_owned()], ..Config::default() };
-    // The program's path contains the hash of its sources.
+    // The program's path contains the hash of its sources, so the cache key changes with them.
     let key = Key::new("store 1").with(program.to_string_lossy().as_bytes()).with(config.fingerprint());
     let archive = cache.ensure("images", store, &key, ".tar", |path| {
         archive::write_with_layer(cache, &reference(store), &config, path, |tar| {

@@ -2,7 +2,7 @@
 //! because importing gigabytes on each node would take most of the rig's start time.
 //!
 //! Blobs get hard links and layers get symbolic links. That is safe because blobs and layers are only read,
-//! and a node deletes only its own link. Databases are written in place, so they are copied.
+//! and a node deletes only its own link. containerd's databases are written in place, so they are copied.
 
 use std::fs;
 use std::os::unix::net::UnixStream;

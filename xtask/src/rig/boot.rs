@@ -1,5 +1,5 @@
-//! PID 1 of a node. It mounts the node's file systems, starts containerd, kube-proxy and the kubelet,
-//! restarts them when they exit, and reaps orphans.
+//! PID 1 of a node of the rig. It mounts the node's file systems, starts containerd, kube-proxy and the
+//! kubelet, restarts them when they exit, and reaps orphans.
 //!
 //! It runs until it is killed, and then the kernel kills every other process of the node.
 

@@ -91,7 +91,8 @@ pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
     Ok(())
 }
 
-/// Returns the processes in and below the group `name`. [`cgroup_prefix`] selects all groups of this rig.
+/// Returns the processes in and below the group `name`, or in all groups of this rig if `name` is
+/// [`cgroup_prefix`].
 pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     let mut found = Vec::new();
     for root in roots(name) {
@@ -122,8 +123,8 @@ pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
     fs::write(&path, word).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Thaws the group `name` and all groups below it. [`cgroup_prefix`] selects all groups of this rig. In
-/// cgroup v1, a frozen process cannot even be killed.
+/// Thaws the group `name` and all groups below it, or all groups of this rig if `name` is [`cgroup_prefix`].
+/// In cgroup v1, a frozen process cannot even be killed.
 pub(crate) fn thaw_all(name: &str) {
     for root in roots(name) {
         walk(&root, &mut |group| {

@@ -135,8 +135,9 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
             "rules": [{"level": "None", "nonResourceURLs": ["/readyz*", "/livez*", "/healthz*"]}, {"level": "Metadata"}]})
         .to_string(),
     )?;
-    // Enable this admission plugin, as OpenShift does. A rig without nodes tests our admission policies, so
-    // it leaves the plugin off: the plugin would refuse some requests before the policies see them.
+    // Enable the admission plugin that checks owner references, as OpenShift does. Leave it off in a rig
+    // without nodes, which tests our admission policies: the plugin would refuse some requests before the
+    // policies see them.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),

@@ -182,7 +182,7 @@ impl RigLayout {
     pub(crate) fn setup(&self) -> Result<Option<Setup>> {
         let path = self.path("rig.json");
         match fs::read(&path) {
-            // A file that cannot be read counts as an incomplete start.
+            // A file that cannot be parsed counts as an incomplete start.
             Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),

@@ -99,7 +99,7 @@ fn params(name: &str, group: Option<&str>, alternatives: Vec<String>) -> Result<
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-    // Installers set this extension too, and Python 3.13 and later refuse certificates without it.
+    // Python 3.13 and later refuse certificates without this extension. Kubernetes installers set it too.
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }

@@ -1,4 +1,4 @@
-//! Defines the programs and checks that each layer of tests runs.
+//! Defines which programs and checks belong to each layer of tests.
 
 use std::ops::Range;
 use std::process::Command;
@@ -18,7 +18,8 @@ use crate::{command, differential, end_to_end, images, servers, tidy};
 const SEEDS: &str = "2000";
 
 const ASYNCHRONOUS_SEEDS: &str = "1000";
-/// Each run also tries this many new seeds per mode, so that CI covers more seeds over time.
+/// The layer also tries this many new seeds, in both synchronous and asynchronous mode, so that CI covers
+/// more seeds over time.
 const FRESH_SEEDS: &str = "100";
 
 pub(super) fn tidy() -> Result<Counts> {
@@ -57,8 +58,9 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs the protocol's simulator and model checker, and the elector's simulator. Each runs twice: with all
-/// rules it must find no violation, and with `--mutations` it must find one when a rule is switched off.
+/// Runs the protocol's simulator and model checker, and the elector's simulator. Each runs twice: normally it
+/// must find no violation. With `--mutations`, which switches off the algorithm's rules one at a time, it
+/// must find one.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);

@@ -138,7 +138,7 @@ impl ActSlot {
         true
     }
 
-    /// The running action that owns the data directory, for `Postgres::Busy`.
+    /// The running action that needs the data directory to itself. The protocol sees it as `Postgres::Busy`.
     pub(crate) fn busy_with(&self) -> Option<ServerActionKind> {
         let running = self.running.as_ref()?;
         running.actions.iter().map(ServerAction::kind).find(|kind| owns_data_directory(*kind))

@@ -27,8 +27,8 @@ pub(super) type Gaps = BTreeMap<String, ArchiveGap>;
 pub(crate) struct Archiving {
     /// `None` in a pod that was created without `spec.backup`.
     pub(super) installation: Option<Installation>,
-    /// Holds pgBackRest's configuration and the socket. It is on the memory volume, so that no copy of the
-    /// data volume contains the credentials.
+    /// Holds pgBackRest's configuration and the socket through which `archive_command` reaches the agent. It
+    /// is on the pod's in-memory volume, so that no copy of the data volume contains the credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
     /// Empty unless this member leads. Receivers are also notified whenever a repository has received a file.
@@ -131,7 +131,8 @@ impl Archiving {
             (Some(epoch), Some(timeline)) if said.condition == Condition::Leading => {
                 Duty::Push { epoch, timeline }
             }
-            // A probe may time out under the load of a backup. That must not end the backup.
+            // The load of a backup may make the agent's probe of PostgreSQL time out. Keep the duty then,
+            // because losing it would end the backup.
             _ if said.condition == Condition::Unknown
                 && matches!(*self.duty.borrow(), Duty::Push { epoch, .. } if epoch == said.record_epoch) =>
             {

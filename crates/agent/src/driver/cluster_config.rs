@@ -53,7 +53,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) server_ready: bool,
     /// Whether the client certificate and key for connections to an upstream are installed.
     pub(crate) client_ready: bool,
-    /// The host name in a user-supplied server certificate, which lacks the members' own names.
+    /// The host name in the server certificate, if the user supplied it. Such a certificate lacks the
+    /// members' own names.
     pub(crate) foreign_server_name: Option<String>,
     /// Incremented whenever a TLS file of PostgreSQL changes, which requires a reload.
     pub(crate) tls_generation: u64,

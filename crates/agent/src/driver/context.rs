@@ -119,8 +119,8 @@ impl Context {
         matches!(self.session().await, Err(ConnectError::Starting(_)))
     }
 
-    /// Returns a sampler of PostgreSQL's recovery and checkpoint processes for `run_unless_stalled`. The wait
-    /// fails when these processes have done nothing for `patience`.
+    /// Returns a function that samples the progress of PostgreSQL's recovery and checkpoint processes. With
+    /// it, `run_unless_stalled` fails when these processes have done nothing for `patience`.
     pub(crate) fn sample_server_work(
         &self,
         what: &'static str,

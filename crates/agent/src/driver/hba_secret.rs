@@ -2,8 +2,8 @@
 //!
 //! PostgreSQL logs the matching `pg_hba.conf` line after each failed login, which would reveal the secret. So
 //! each option with such a reference goes into a file on the pod's memory volume, and the line only names
-//! that file. A value must never reach the data volume or a message, and an unusable value never replaces a
-//! good one.
+//! that file. A value from the Secret must never appear on the data volume or in a message, and an unusable
+//! value never replaces a good one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use postgres::settings::{HbaLine, HbaLineError, Reference};
 
 /// The spec field that the cluster's status condition names when a line is refused.
 pub(super) const FIELD: &str = "spec.postgres.hba";
-/// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and logs a longer one.
+/// Maximum bytes of a value. PostgreSQL 15 limits an option to 10 kB, and would leak a longer one to its log.
 const MAX_VALUE_BYTES: usize = 4096;
 
 /// The Secret as it was last read. `Debug` omits the values.
@@ -91,7 +91,7 @@ pub(super) fn write_options(
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for (index, line) in user_settings.hba.iter().enumerate() {
-        // `parse_user_parameters` reports errors in the line itself.
+        // A malformed line is not added to `problems`, because `parse_user_parameters` reports it.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
                 option.keys.iter().map(|key| secret.value(key, &option)).collect();

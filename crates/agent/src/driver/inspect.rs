@@ -45,7 +45,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
             if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
                 // Mark the names as unknown, so that the leader sets and verifies them again. Rewriting the
                 // file is not enough: after an empty value, commits wait for standbys only once every process
-                // has reloaded (rule 7a).
+                // has reloaded (§4 step 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let fresh = Session::open(&context.layout, SQL_TIMEOUT).await?;
         let keys: Vec<&str> = expected.keys().copied().collect();
         let found = in_use(&fresh, &keys).await?;
-        // If an act has changed the server meanwhile, the values may differ for a moment.
+        // Skip the comparison if an act has changed the server meanwhile: values may differ briefly.
         if context.server_facts.get() == facts {
             foreign_settings.extend(differing_values(&expected, &found));
         }

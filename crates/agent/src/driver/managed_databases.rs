@@ -51,7 +51,7 @@ impl ManagedDatabases {
 
     /// Returns the wanted objects in the order in which they are tried. Drops come first, and a role is
     /// dropped after its databases. Then roles are created, because databases need owners. Objects that were
-    /// refused last time come last, because some refusals take seconds.
+    /// refused last time come last, because a refusal can take seconds and would delay the other objects.
     pub(crate) fn in_order<'a>(&self, wanted: &'a WantedObjects) -> Vec<WantedObject<'a>> {
         let roles = |drop: bool| {
             wanted.roles.iter().filter(move |role| role.mark.drop == drop).map(WantedObject::Role)

@@ -156,7 +156,8 @@ impl Parameters {
         let in_effect = self.get().accepted;
         let secret = match &wanted.hba_secret {
             None => None,
-            // Lines that are already in effect keep their current values until the Secret has been read.
+            // These `pg_hba.conf` lines are already in effect, so do not wait for the Secret. They keep their
+            // current options until it has been read.
             Some(_) if in_effect.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
             Some(name) => match cluster_config.hba_secret(name).await {
                 Ok(secret) => Some(secret),
@@ -166,7 +167,7 @@ impl Parameters {
         let secret = secret.filter(|secret| wanted.hba_secret.as_ref() == Some(&secret.name));
         self.update(|state| {
             if state.checked_with != secret {
-                // The old Secret may have been the reason for the refusal.
+                // Let refused values be checked again, because the old Secret may have caused the refusal.
                 state.refused = None;
                 state.checked_with.clone_from(&secret);
             }

@@ -1,8 +1,8 @@
 //! Decides when a terminating pod may end.
 //!
-//! The pod must not end while PostgreSQL runs or `pgwrite` points to it. The peers must also have had time to
-//! receive this member's WAL position: if it holds the only copy of the data, they need that position to
-//! elect a leader. Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
+//! The pod must not end while PostgreSQL runs or the Service `pgwrite` points to it. The peers must also have
+//! had time to receive this member's WAL position: if it holds the only copy of the data, they need that
+//! position to elect a leader. Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`].
 
 use std::time::Duration;
 

@@ -120,7 +120,7 @@ async fn wait_for_hang(
         let now = clock::now();
         // A process whose state cannot be read has ended, which the supervisor reports.
         if health.observe_state(now, is_process_stopped(pid).unwrap_or(false)) == OnTime::No {
-            // The pending connection may have timed out only because of the delay, so open a new one.
+            // This task ran late, which alone may have made the pending connection time out. Open a new one.
             running_probe = None;
             due = now;
         }

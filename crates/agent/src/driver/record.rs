@@ -185,7 +185,8 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // Use now, because the leader may have renewed the Lease after `asked_at` (§5).
+                        // Not `asked_at`: the leader may have renewed the Lease after that, and its lease
+                        // would seem to expire too early (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

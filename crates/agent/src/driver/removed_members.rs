@@ -16,7 +16,8 @@ pub(crate) fn members_to_keep<'a>(
     heard: &BTreeMap<MemberName, Peer>,
     own: &MemberId,
 ) -> Option<BTreeSet<Incarnation>> {
-    // Setting `fence_xid` commits the epoch. Until then, a member of an older electorate may still take over.
+    // Drop nothing before the epoch is committed, which sets `fence_xid`. Until then, a member of an older
+    // electorate may still take over.
     record.fence_xid?;
     for name in wanted {
         if *name != own.name.0 && !heard.contains_key(&MemberName(name.clone())) {

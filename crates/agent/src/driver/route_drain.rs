@@ -3,10 +3,10 @@
 //! A former primary that comes back as a standby would accept writers and answer each write with error 25006
 //! (read-only transaction). With a closed gate they get error 28000 at login instead, and reconnect (P25).
 //!
-//! The gate stays closed until the record names another leader, the EndpointSlice of `pgwrite` has moved, and
-//! kube-proxy has had time to follow. If the slice does not move, the gate opens after a timeout, so that
-//! readers are not locked out forever. A standby that was not the leader keeps its gate open, so that reads
-//! continue without the API server.
+//! The gate stays closed until the record names another leader, the EndpointSlice of the Service `pgwrite`
+//! has moved away from this pod, and kube-proxy has had time to follow. If the slice does not move, the gate
+//! opens after a timeout, so that readers are not locked out forever. A standby that was not the leader keeps
+//! its gate open, so that reads continue without the API server.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +19,7 @@ const PROXY_DELAY: Duration = Duration::from_secs(1);
 /// be read.
 const MAX_CLOSED_WITH_LEADER: Duration = Duration::from_secs(5);
 /// How long the gate stays closed while no other member leads. It must open eventually, because this member
-/// may have the only readable copy.
+/// may have the only readable copy of the data.
 const MAX_CLOSED_WITHOUT_LEADER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

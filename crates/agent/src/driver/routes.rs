@@ -283,8 +283,8 @@ impl RoutePublisher {
             });
             return;
         }
-        // If this agent has observed no failover, write the stored one again, because server-side apply would
-        // remove an omitted field.
+        // If this agent has observed no failover, write the existing `status.lastFailover` again, because
+        // server-side apply would remove an omitted field.
         let last = match (self.failovers.last(), &self.stored_failover) {
             (Some(seen), _) => Some(seen.clone()),
             (None, StoredFailover::Read(before)) => before.clone(),

@@ -1,6 +1,6 @@
 //! Facts about the running PostgreSQL that only the agent knows, because no query shows them.
 //!
-//! `SHOW` does not prove which `synchronous_standby_names` are in effect (rule 7a), a reload reaches each
+//! `SHOW` does not prove which `synchronous_standby_names` are in effect (§4 step 7a), a reload reaches each
 //! process at a different time (P13), and no system view shows which life of the leader a standby was told to
 //! follow. So an act stores "unknown" or the cautious value here *before* it changes something, and the new
 //! value once it is verified. Every start of PostgreSQL resets all facts.
@@ -25,7 +25,7 @@ pub(crate) struct ServerFacts {
     pub(crate) end: Option<Position>,
     /// See [`ha::View::rewound_wal_end`].
     pub(crate) rewound_wal_end: Option<Lsn>,
-    /// Whether clients may connect. A primary sets this to `Open` before the first client can.
+    /// Whether clients may connect. On a primary, this becomes `Open` before the first client can connect.
     pub(crate) gate: Gate,
     /// This agent process has closed the gate in this run and kept it closed, so no client can still be
     /// logging in. Finding the gate closed by an earlier agent process does not prove that.

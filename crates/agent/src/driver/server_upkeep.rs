@@ -156,7 +156,8 @@ fn urgent_upkeep(
             if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
                 return Some(Upkeep::Readers);
             }
-            // A restarted agent does not know the upstream until the protocol decides `Follow` again.
+            // `Configure` writes the upstream too, so it must wait until that is known. A restarted agent
+            // does not know it until the protocol decides `Follow` again.
             standby.upstream.is_some() || standby.end.is_some()
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,

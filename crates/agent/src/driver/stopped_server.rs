@@ -32,8 +32,8 @@ pub(super) async fn read(context: &Context) -> Postgres {
 }
 
 /// Whether `seen` may be cached. `ended` says that all processes of the server have exited. A cleanly stopped
-/// primary is read before that, because its successor waits for the result. Caching it is safe, because
-/// PostgreSQL does not write its control file after the shutdown checkpoint.
+/// primary is read while some still run, because its successor waits for the result. Caching that result is
+/// safe, because PostgreSQL does not write its control file after the shutdown checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,

@@ -26,7 +26,8 @@ pub(crate) struct DataDirectoryStamp {
     bootstrap: Bootstrap,
     /// Device, inode, size and modification time of the control file. `None` if it does not exist.
     control: Option<(u64, u64, u64, i64, i64)>,
-    /// The number of finished acts, because each may change the data. `None` if there is a control file.
+    /// Without a control file to reveal changes: the number of finished acts, because each may change the
+    /// data. Otherwise `None`.
     acts: Option<u64>,
 }
 

@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use crate::peers::MemberNotes;
 
-/// The CRD's schema allows this many directories of diverged WAL in a member's status.
+/// Diverged WAL is WAL that the leader's history lacks. Before a rewind or clone discards it, it is saved in
+/// a directory. The CRD's schema allows this many such directories in a member's status.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 /// The problems that the last inspection found.

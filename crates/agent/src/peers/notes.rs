@@ -1,4 +1,4 @@
-//! Notes that a member sends to its peers along with its announcement, the state that elections use.
+//! Notes that a member sends to its peers along with its announcement (its status message for elections).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -28,7 +28,7 @@ pub(super) enum LogSource {
     Postgres,
 }
 
-/// Both ends of the log pipe. The writing end stays open for the next child, so the pipe never ends.
+/// Both ends of the log pipe. The writing end stays open for the next child, so reads never see EOF.
 #[derive(Debug)]
 pub(super) struct ChildLog {
     source: LogSource,

@@ -99,7 +99,8 @@ impl Output {
         self.backlog.push_back(b'\n');
     }
 
-    /// Polls for room to write. `poll` also reports a closed reading end without being asked.
+    /// Adds the output to `fds`, to wait for room if there is a backlog. `poll` always reports a closed
+    /// reading end.
     pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         let room = if self.backlog.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
         fds.push(PollFd::new(&self.to, room));

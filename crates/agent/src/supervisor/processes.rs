@@ -127,7 +127,8 @@ impl ProcessTable {
             })
             .map(|(pid, process)| (*pid, *process))
             .collect();
-        // The postmaster and the agent come first, because they could start new processes.
+        // The caller kills in this order. The postmaster and the agent come first, so that they cannot start
+        // new processes meanwhile.
         chosen.sort_by_key(|(pid, _)| Some(*pid) != roots.postmaster && Some(*pid) != roots.agent);
         chosen
     }

@@ -18,7 +18,8 @@ pub const POOL: &str = "matriarch.dev/pool";
 /// The UID of the PostgresCluster whose data a claim or a retained object holds. The name is not enough,
 /// because a later cluster may reuse it.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
-/// Takes the place of [`CLUSTER`] on the pod and claim of a volume repository, which is not a member.
+/// Takes the place of [`CLUSTER`] on the pod and claim of a volume repository (a backup server with its own
+/// volume), because that pod is not a member.
 pub const REPOSITORY: &str = "matriarch.dev/repository";
 /// The standard label for the tool that manages an object.
 pub const MANAGED_BY_KEY: &str = "app.kubernetes.io/managed-by";

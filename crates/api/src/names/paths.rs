@@ -2,7 +2,7 @@
 
 /// The mount point of the data volume, which holds PGDATA, the member's promise and a copy of the settings.
 pub const VOLUME: &str = "/var/lib/matriarch";
-/// PGDATA. It is a subdirectory, because the kubelet changes the mode of the mount point.
+/// PGDATA. It is a subdirectory, because the kubelet gives the mount point a mode that PostgreSQL refuses.
 pub const PGDATA: &str = "/var/lib/matriarch/pgdata";
 /// Where the init container puts the agent.
 pub const BIN: &str = "/matriarch/bin";

@@ -38,7 +38,7 @@ impl Clock {
         LocalTime { boot: Instant(boot), wall }
     }
 
-    /// The true time at which the boot-time clock shows `boot`, rounded up. Returns `real` if that is later.
+    /// The true time at which the boot-time clock shows `boot`, rounded up, but no earlier than `real`.
     pub fn when(&self, boot: Instant, real: u64) -> u64 {
         let left = boot.0.saturating_sub(self.boot);
         (self.real + (left * 1000).div_ceil(self.permille)).max(real)

@@ -1,4 +1,5 @@
-//! The event loop of a simulated world: the API server, and machines whose candidates compete for one Lease.
+//! The event loop of the elector's simulator. It runs one *world*: a simulated API server, and machines whose
+//! candidates compete for one Lease.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -3,8 +3,8 @@
 //! **Lease.** The leader must stop before any other member considers its lease expired. The leader counts
 //! from before it sent its last write and stops after 9/10 of the lease. Its peers count from when they saw
 //! the renewal and wait for 5/4 of the lease. The margin allows for clocks that run 10 % fast or slow. An
-//! agent that does not remember when it wrote the lease has no authority until it writes the lease again,
-//! because the lease that it reads may be old.
+//! agent that does not remember when it wrote the lease has no authority (right to run as the primary) until
+//! it writes the lease again, because the lease that it reads may be old.
 //!
 //! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears an
 //! announcement (the leader's periodic message), it starts no election for 7/10 of a lease. So once all
@@ -108,9 +108,9 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Does nothing in production. If a simulator switches off `OwnLease` or `DeadlineBeforeRequest`, merely
-/// reading the lease gives authority. That is unsafe: only a won swap may give authority
-/// ([`crate::Memory::won`]).
+/// Does nothing in production. If a simulator switches off the safety rule `OwnLease` or
+/// `DeadlineBeforeRequest`, merely reading the lease gives authority. That is unsafe: only a won swap may
+/// give authority ([`crate::Memory::won`]).
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);
@@ -137,8 +137,9 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
 /// known peers must confirm, too, because a peer may have newer settings that make it electable.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
-    // Until this decision is done, the driver may resend an older announcement that does not claim the lead.
-    // So confirmations count only from the second consecutive decision as the leader.
+    // A peer holds back elections only after an announcement that claims the lead. During the first decision
+    // as the leader, the driver may still resend an older one without that claim. So confirmations count only
+    // from the second consecutive decision as the leader.
     let again = std::mem::replace(&mut ctx.memory.last_leading_decision, turn) + 1 == turn;
     let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
     ctx.memory.announces_lead_since = again.then_some(announces_lead_since);

@@ -178,7 +178,8 @@ impl<'a> DecisionContext<'a> {
         let missing = usize::from(!self.holds(Rule::EnoughSeals));
         let one = |electorate: &Electorate| {
             let recorded = leader.as_ref() == Some(&electorate.leader);
-            // The recorded life was elected, so its log also holds what it had acknowledged in older terms.
+            // `leader_counts` also applies to electorates from the recorded leader's older terms: the
+            // recorded life was elected, so its log holds what that member had acknowledged in those terms.
             let counts = if recorded { leader_counts } else { !doubtful.contains(&electorate.leader) };
             if counts {
                 electorate.satisfied_but_for(missing, sealed)

@@ -3,8 +3,8 @@
 //! An election must satisfy every electorate in the record, but a commit needs only the one that
 //! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
 //! electorate is added to the record. Then the names are set. Last, the old electorates are removed from the
-//! record. That step waits until the names are certainly in effect, and enough standbys of the new electorate
-//! for a commit have flushed everything written until then. Only streaming members are added (I8, I9).
+//! record. That step waits until the names are certainly in effect, and a quorum of the new electorate has
+//! flushed everything written until then. Only streaming members are added (I8, I9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -88,9 +88,9 @@ pub(super) fn members_flushed_to(
         .collect()
 }
 
-/// Whether the older electorates can be removed: the names of the newest are in effect, and enough of its
-/// members for a commit have flushed everything written before that. Before the gate first opens, these
-/// members only need to have flushed this term's first WAL record (I8).
+/// Whether the older electorates can be removed: the names of the newest are in effect, and a quorum of its
+/// members has flushed everything written before that. Before the gate first opens, these members only need
+/// to have flushed this term's first WAL record (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);

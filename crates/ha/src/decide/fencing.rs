@@ -2,10 +2,10 @@
 //! only while it has *authority*: enough standbys or a read of the record have recently confirmed that it
 //! leads, or, in asynchronous mode, it holds a lease.
 //!
-//! In quorum mode no commit depends on fencing, because too few standbys acknowledge a deposed leader's
-//! commits. Fencing limits how long clients can read from such a leader. A leader that loses only the API
-//! server keeps running. If its newest electorate is empty, it keeps running even if it also loses its peers,
-//! because no other member can be elected.
+//! In quorum mode no commit depends on fencing, because a deposed leader cannot get enough acknowledgements
+//! for a commit. Fencing limits how long clients can read from such a leader. A leader that loses only the
+//! API server keeps running. If its newest electorate is empty, it keeps running even if it also loses its
+//! peers, because no other member can be elected.
 
 use crate::action::{ServerAction, StopMode};
 use crate::decision::Reason;
@@ -54,7 +54,8 @@ fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     ctx.now >= due
 }
 
-/// Pauses between attempts, because a server whose files cannot be read stays `Unknown` even after a stop.
+/// Orders a stop, with a pause between attempts: a server whose files cannot be read stays `Unknown` even
+/// after a stop, so the order would otherwise repeat at every decision.
 fn stop_unresponsive_server(ctx: &mut DecisionContext<'_>) {
     if let Postgres::Unknown { why } = &ctx.view.postgres {
         ctx.because(Reason::PostgresUnknown { why: why.clone() });
@@ -75,7 +76,7 @@ fn stop_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primar
 /// does not answer.
 pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primary>) -> bool {
     let now = ctx.now;
-    // For an agent that was started beside a running leader, authority begins with its first decision.
+    // If the agent has restarted while its primary kept running, authority begins with its first decision.
     let first_decision = ctx.memory.first_decision_at.unwrap_or(now);
     let started = *ctx.memory.authority_at.get_or_insert(first_decision);
     if !ctx.holds(Rule::Fencing) {

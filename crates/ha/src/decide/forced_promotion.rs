@@ -6,9 +6,9 @@
 //! longer log. When it wins, it writes into the record what was lost.
 //!
 //! After the promotion, only this member's copy of the data counts. Until enough standbys have flushed the
-//! first WAL of the new epoch, every election needs this member's seal, so that the commits in its copy
-//! cannot be lost, too. WAL that other members hold beyond its log has diverged, as after any promotion. See
-//! the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
+//! first WAL of the new epoch, every election needs this member's seal, so that a further failover cannot
+//! lose the commits in that copy as well. WAL that other members hold beyond its log has diverged, as after
+//! any promotion. See the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +28,8 @@ use super::context::DecisionContext;
 use super::new_term::new_electorate;
 use super::votes::Vote;
 
-/// The time allowed for a safe election. A forced member waits this long before it seals itself, and again
-/// before it wins.
+/// The time allowed for a safe election. The member named in the request waits this long before it seals
+/// itself, and again before it wins.
 const SAFE_ELECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Whether a human has forced this member to lead in the current epoch, and the member accepts.

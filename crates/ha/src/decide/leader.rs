@@ -38,8 +38,8 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     }
     electorate_change::observe_standbys(ctx, primary);
     if switchover::switch_over(ctx, primary) {
-        // The checkpoint before the stop may take longer than the lease, and clients are served until it
-        // ends.
+        // In asynchronous mode, the leader needs a lease to serve. Keep renewing it, because the leader
+        // serves clients during the checkpoint before its stop, which may outlast the lease.
         asynchronous::renew_lease(ctx, primary);
         return;
     }

@@ -64,8 +64,8 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 ///
 /// The token is void if the member sealed itself against that epoch while it waited for the swap's response,
 /// because the seal may count in the next election (I2). The token is also void if the member has already led
-/// in that epoch, because it told its peers to elect a successor when its PostgreSQL went down. A token from
-/// a lease renewal is such a case.
+/// in that epoch, because it told its peers to elect a successor when its PostgreSQL went down. That applies
+/// to the token from a lease renewal, since only a member that already leads renews.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);

@@ -1,7 +1,7 @@
 //! Repairs a data directory that cannot follow the leader, by a rewind or a new clone (§4 step 10, I12).
 //!
-//! Either its log has diverged, or the leader no longer has the WAL that it needs next. A copy is never
-//! discarded if it may be the last one or if an election depends on it (S6).
+//! A directory cannot follow if its log has diverged, or if it needs WAL that the leader has removed. A copy
+//! is never discarded if it may be the last one or if an election depends on it (S6).
 
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
         replace_copy(ctx, false);
         return true;
     }
-    // The local files may hold more than was replayed, so the end of the log must be found first.
+    // The local files may hold more than was replayed, so first find the end of the log by sealing.
     ctx.because(Reason::WaitingForEndOfLog);
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
@@ -157,7 +157,8 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 ///
 /// The copy is intact, and an election may depend on it. So this member first waits for the leader to remove
 /// it from the electorate for not streaming. With `whenShort: block` the leader cannot do that while too few
-/// other standbys stream. In that case the driver keeps the old copy until the new one is complete.
+/// other standbys stream. In that case the wait times out, and the driver keeps the old copy until the new
+/// one is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);

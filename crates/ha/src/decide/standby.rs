@@ -131,7 +131,7 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
     ctx.epoch_seen_at().after(GATE_HEAD_START)
 }
 
-/// Whether this member delays its start, which would load disks and CPUs that a new leader may share. Only
+/// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
 /// members outside the electorate wait, and only briefly. If the electorate has fewer standbys than the
 /// configured `acks`, the wait ends as soon as the leader has committed the epoch by recording `fence_xid`.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {

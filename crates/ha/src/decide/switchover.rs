@@ -1,9 +1,9 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. With that report, the election needs no other seal from the leader's electorates, so
-//! a single standby with the complete log wins at once. Because the successor is named in advance, it can
-//! prepare while the leader stops, and the other standbys let it go first.
+//! shutdown checkpoint. That report covers every commit of the leader, so the election needs no other seal
+//! from its electorates, and a single standby with the complete log wins at once. Because the successor is
+//! named in advance, it can prepare while the leader stops, and the other standbys let it go first.
 //!
 //! A leader does not stop for a requested switchover until a successor is available. If its pod is
 //! terminating, the leader stops even without a successor.
@@ -20,7 +20,8 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 
-/// How long the successor may take before the old leader resumes.
+/// How long a switchover waits for a successor to be available or to take over. After that, the old leader
+/// resumes, unless its pod is terminating.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How far behind the successor may be when the shutdown begins. The shutdown sends it the rest.

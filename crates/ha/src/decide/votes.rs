@@ -19,7 +19,7 @@ pub(super) struct Vote {
     pub(super) older_life: bool,
 }
 
-/// Whether an electorate names this member. In asynchronous mode every member counts as a voter.
+/// Whether an electorate names this member. In asynchronous mode (`has_lease`) every member is a voter.
 pub(super) fn is_voter(ctx: &DecisionContext<'_>, member: &MemberId) -> bool {
     ctx.record().has_lease()
         || ctx
@@ -29,7 +29,7 @@ pub(super) fn is_voter(ctx: &DecisionContext<'_>, member: &MemberId) -> bool {
             .any(|electorate| electorate.members.contains(member) || electorate.leader == *member)
 }
 
-/// The newest vote of every member that is sealed above the epoch, this member included.
+/// The newest vote of every member that is sealed above the record's epoch, this member included.
 pub(super) fn collect_votes(ctx: &DecisionContext<'_>) -> BTreeMap<MemberId, Vote> {
     let mut votes: BTreeMap<MemberId, Vote> = ctx
         .memory

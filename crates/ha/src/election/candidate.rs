@@ -279,7 +279,8 @@ impl Candidate {
 
     /// Waits until `due`, but reads the Lease again if the watch has been silent for too long.
     fn wait_until(&self, due: Option<Instant>, now: Instant) -> Next {
-        // After half of the longer TTL, the holder has missed a renewal, or the watch is dead.
+        // Silence for half a TTL (ours or the Lease's, whichever is longer) means that the holder has missed
+        // a renewal, or that the watch is dead.
         let recorded = self.seen().and_then(|seen| seen.record.content.ttl).unwrap_or_default();
         let stale = self.confirmed.unwrap_or_default().after(self.times.ttl.max(recorded) / 2);
         if now >= stale {

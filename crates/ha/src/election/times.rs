@@ -17,7 +17,7 @@ pub struct Times {
     pub(super) call: Duration,
 }
 
-/// Times with which two candidates could act at once, or no candidate could act for a long time.
+/// Why times are refused: two candidates could act as leader at once, or none could for a long time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
     /// The API server could not answer in time.
@@ -40,7 +40,8 @@ impl Times {
 
     /// Derives the times from a TTL: a renewal every 1/3 of it, a call timeout of 1/6, and a deadline at 4/5,
     /// after which a holder that could not renew stops acting. The deadline is safe with clocks that run 10 %
-    /// fast or slow, because 0.8 / 0.9 < 1 / 1.1.
+    /// fast or slow: a slow holder stops after 0.8/0.9 of the TTL, before a fast candidate takes over at
+    /// 1/1.1.
     ///
     /// # Errors
     ///

@@ -67,7 +67,8 @@ async fn find_pod_refusal(
         }
         ErrorClass::Denied if fits_without(&why, replaced) => Ok(None),
         ErrorClass::Denied if why.contains(" is forbidden: ") => Ok(Some(why)),
-        // Treat an unreachable webhook as a refusal: Kubernetes could not recreate a deleted pod.
+        // Treat an unreachable webhook as a refusal, or the roll-out would delete a pod that Kubernetes
+        // cannot recreate.
         ErrorClass::Unknown if why.contains("failed calling webhook") => Ok(Some(why)),
         _ if is_about_the_object(&error) => Ok(Some(why)),
         _ => Err(error),

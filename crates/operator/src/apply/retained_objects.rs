@@ -1,8 +1,8 @@
 //! Patches the metadata of objects that outlive their cluster but are not written by the operator alone.
 //!
 //! Kubernetes creates the volume claims and members write the record, so the operator only adds its
-//! annotations to both. Users choose a password by creating its Secret before the cluster, so the operator
-//! has to adopt such Secrets.
+//! annotations to both. Users may choose a password by creating its Secret before they create the cluster, so
+//! the operator has to adopt such Secrets.
 
 use api::names::labels;
 use k8s_openapi::api::core::v1::Secret;
@@ -21,7 +21,7 @@ use crate::{
     writes,
 };
 
-/// Keeps Argo CD from deleting volumes and the record.
+/// Adds the annotations that keep Argo CD from deleting the volume claims and the record's Lease.
 pub(super) async fn annotate(calls: &Calls, observed: &ObservedObjects) -> Result<(), ApplyError> {
     for claim in &observed.claims {
         add_annotations(calls, claim).await?;

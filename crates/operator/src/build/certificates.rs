@@ -85,8 +85,8 @@ fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     ]
 }
 
-/// Builds the authority's Secret. Its resourceVersion is a precondition of the write, so that two operator
-/// processes that overlap cannot overwrite each other's new authority.
+/// Builds the authority's Secret. The existing Secret's resourceVersion is a precondition of the write, so
+/// that two operator processes that overlap cannot overwrite each other's new authority.
 fn authority_secret(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

@@ -85,8 +85,8 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
     // With `whenShort: block`, a leader never drops its last electable standby. So to shrink the cluster to
-    // one member, the leaving standbys are marked unelectable. But if the leader accepts no writes, it may
-    // have failed, so they stay electable as long as one of them is ready.
+    // one member, the leaving standbys are marked unelectable. But a leader that accepts no writes may have
+    // failed and need a successor. Then the standbys stay electable as long as one of them is ready.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))
@@ -107,7 +107,8 @@ fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Cl
         progress: scaling.progress,
     };
     if stops {
-        // Keep the members in the plan, so that their replication slots and roles survive the stop.
+        // The cluster is scaled to zero. Keep the members in the plan, so that their replication slots and
+        // roles survive the stop.
         plan.instructions.members =
             &facts.planned_members | &members(facts.replicas.unwrap_or_default().max(1));
         return plan;

@@ -1,9 +1,9 @@
 //! Builds the members' RBAC objects. Members may access only the objects of their own cluster, by name (K17).
 //!
 //! A rule with `resourceNames` allows `list` and `watch` if the request has the field selector
-//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members may create only EndpointSlices
-//! and Events. The operator itself needs every right in this file, because Kubernetes does not let it grant
-//! rights that it lacks.
+//! `metadata.name=…`. Kubernetes cannot restrict `create` by name, so members get that right for as few kinds
+//! as possible: EndpointSlices and Events. The operator itself needs every right in this file, because
+//! Kubernetes does not let it grant rights that it lacks.
 
 use std::collections::BTreeSet;
 
@@ -112,7 +112,7 @@ fn rule(
         api_groups: Some(vec![group.to_owned()]),
         resources: Some(vec![resource.to_owned()]),
         verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
-        // An empty list would mean every name.
+        // A rule without names applies to every name.
         resource_names: (!resource_names.is_empty()).then_some(resource_names),
         ..PolicyRule::default()
     }

@@ -89,8 +89,8 @@ pub fn build(
     }))
 }
 
-/// The certificate comes from a separate authority that the agents and PostgreSQL do not trust, because other
-/// clusters read this Secret to restore from the volume.
+/// Other clusters read this Secret, including the private key, to restore from the volume. So the certificate
+/// comes from a separate authority, which the agents and PostgreSQL do not trust.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

@@ -40,7 +40,7 @@ pub(super) fn status(
         }
         ResourceOutcome::Requested { digest, report, old_agents } => {
             match report.filter(|report| report.digest == *digest) {
-                // A new leader has not reported yet, so the former leader's report still holds.
+                // The status already holds a report on this request. Keep it until the new leader reports.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { secret, ..before.clone() };
                 }

@@ -51,7 +51,8 @@ pub(super) async fn reconcile(
     context: Arc<DatabasesContext>,
 ) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    // Remove the entry before reading anything. A resource that appears meanwhile then adds it again.
+    // Remove the cluster from `referenced_clusters` before reading its resources. A resource that appears
+    // during the reconciliation then adds the cluster again.
     let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
     let reconciliation = Box::pin(reconcile_resources(&context, &key.0, &key.1, &from));
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.unwrap_or(Err(Error::Timeout));

@@ -21,7 +21,8 @@ pub const AGENT_REVISION: u32 = 1;
 pub struct Choices {
     pub version: i32,
     /// The PostgreSQL image to use if `spec.image` is not set. It follows the operator's default image when
-    /// [`crate::validate::image_update`] allows that. Storing it lets a started roll-out run to completion.
+    /// [`crate::validate::image_update`] allows that. It is stored so that a roll-out that has begun
+    /// continues after the maintenance window has closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image of the agent. It changes only when members are replaced anyway, so that an upgrade of the

@@ -19,8 +19,9 @@ pub struct ReconcileContext {
     pub metrics: ReconcileMetrics,
     pub backoff: Backoff,
     pub election_pauses: ElectionPauses,
-    /// Limits how many clusters are reconciled at once. The controller itself has no limit, so that a new
-    /// cluster gets its first status without waiting. The semaphore is closed when the operator stops.
+    /// Limits how many clusters are reconciled at once. The limit is here and not in the controller, so that
+    /// a new cluster can get its first status before it waits for a slot. The semaphore is closed when the
+    /// operator stops.
     pub reconcile_slots: Semaphore,
 }
 

@@ -1,8 +1,8 @@
 //! Chooses values for omitted fields: the version, the images (K24), and from where the superuser may log in.
 //!
 //! Earlier choices are stored ([`Choices`]). They are missing if an older operator created the cluster or a
-//! user deleted the ConfigMap. The operator then derives them from the StatefulSet and the members' settings.
-//! Both are safe sources, because a compromised member cannot write them.
+//! user deleted the ConfigMap that holds them. The operator then derives them from the StatefulSet and the
+//! members' settings. Both are safe sources, because a compromised member cannot write them.
 
 use api::{PostgresCluster, PostgresClusterSpec, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::Container;
@@ -86,9 +86,9 @@ pub fn choose(
     Ok((choices, active_image))
 }
 
-/// The lowest agent revision that supports this spec. Members with an older agent are replaced.
-/// `postgres.superuserLogin` also needs a newer agent, but is left out here: a condition asks the user to
-/// replace the members instead.
+/// The lowest agent revision (a number that grows with the agent's features) that supports this spec. Members
+/// with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent, but is left out
+/// here: a condition asks the user to replace the members instead.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }

@@ -55,7 +55,8 @@ impl ValidatedCluster {
         self.spec.postgres.superuser_login.unwrap_or(self.choices.superuser_login)
     }
 
-    /// Reason and message for a condition, if the superuser has a network login that the spec does not set.
+    /// Reason and message for a condition, if the superuser can log in over the network although the spec
+    /// does not ask for that.
     pub fn superuser_over_network(&self) -> Option<(&'static str, String)> {
         match self.spec.postgres.superuser_login {
             None if self.choices.superuser_login == SuperuserLogin::Network => Some((

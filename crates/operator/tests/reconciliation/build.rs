@@ -70,7 +70,7 @@ fn policy_of_the_minimal_manifest() {
     insta::assert_yaml_snapshot!(policy());
 }
 
-/// Sidecars may use ports that the operator does not know.
+/// Ports are open by default, because sidecars may use ports that the operator does not know.
 #[test]
 fn every_port_but_8007_and_8009_is_open_to_all_pods() {
     let rules = policy().spec.unwrap().ingress.unwrap();

@@ -10,7 +10,8 @@ use super::{HbaFields, Refused, Word, original_text, parts};
 const LIST_OPTION: &str = "radiussecrets";
 const PASSWORD_OPTIONS: [&str; 2] = ["ldapbindpasswd", LIST_OPTION];
 const SUPPORTED_OPTIONS: [&str; 3] = ["ldapbinddn", "ldapbindpasswd", LIST_OPTION];
-/// The length limit of a reference. It is used as a file name, which may have at most 255 bytes.
+/// The length limit of a reference, an option in the form `option=$(key)`. The reference is used as a file
+/// name, which may have at most 255 bytes.
 const MAX_REFERENCE_LENGTH: usize = 200;
 
 /// An option that takes its value from the Secret. `Display` gives the form that users write.

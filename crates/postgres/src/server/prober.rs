@@ -156,7 +156,8 @@ impl Prober {
         if column::<bool>(WHAT, &row, 0)? {
             let streaming = column::<Option<bool>>(WHAT, &row, 5)?.unwrap_or(false);
             let received_timeline = column::<Option<i64>>(WHAT, &row, 6)?.map(timeline).transpose()?;
-            // The replayed timeline lags behind the received one, so keep asking for it until both are equal.
+            // Replay may still be on an older timeline than the walreceiver, so query the replayed timeline
+            // at every observation until both are equal.
             let replay = match self.timeline {
                 Some(known) if streaming && received_timeline == Some(known) => {
                     self.replication.close();

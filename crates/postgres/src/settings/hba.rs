@@ -57,8 +57,9 @@ impl HbaLine {
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Replaces each option that refers to a Secret with a reference to a file, because PostgreSQL logs the
-    /// whole line after each failed login. If a file is missing, the line admits no client.
+    /// Replaces each option that refers to a Secret with a reference to a file. The secret value must not be
+    /// in the line, because PostgreSQL logs the whole line after each failed login. If a file is missing, the
+    /// line admits no client.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -91,7 +92,8 @@ pub struct Hba {
     pub superuser_over_network: bool,
     /// Lines of the user, which come after those of the agent.
     pub user_lines: Vec<HbaLine>,
-    /// The database and role with which SQL checks may log in while the gate is closed ([`crate::checks`]).
+    /// The database and role with which the user's SQL checks of a restored database may log in while the
+    /// gate is closed ([`crate::checks`]).
     pub checked: Option<(String, String)>,
 }
 

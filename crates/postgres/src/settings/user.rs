@@ -95,9 +95,9 @@ impl UserParameters {
     pub fn render(&self, major: Major) -> Result<String, SettingError> {
         let mut out =
             String::from("# Rendered by the operator from the cluster's resource; edits are lost.\n");
-        // Logical slots do not survive a failover, so prevent them unless the user lists output plugins.
-        // Before PostgreSQL 19, `wal_level = replica` already prevents them. `REPACK (CONCURRENTLY)` still
-        // works.
+        // Logical slots do not survive a failover, so prevent them with an empty list of output plugins,
+        // unless the user has set one. `REPACK (CONCURRENTLY)` still works with the empty list. Before
+        // PostgreSQL 19, `wal_level = replica` already prevents logical slots.
         if crate::version_differences::decodes_at_level_replica(major) && self.get(PLUGINS).is_none() {
             line(&mut out, PLUGINS, "")?;
         }

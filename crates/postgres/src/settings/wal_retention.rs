@@ -34,8 +34,8 @@ impl WalRetention {
         Self {
             max_wal_size,
             min_wal_size: (max_wal_size / 4).max(least),
-            // A rewind needs the WAL since the last common checkpoint (P22), and a former primary writes
-            // another checkpoint when it stops.
+            // A rewind needs the WAL since the last common checkpoint (P22). Without this setting, a
+            // former primary would remove that WAL at its shutdown checkpoint.
             wal_keep_size: max_wal_size,
             max_slot_wal_keep_size: (size / 5).min(room / 2).max(max_wal_size),
             reserve: max_wal_size.saturating_add(least),

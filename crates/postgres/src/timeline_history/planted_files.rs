@@ -8,8 +8,9 @@
 //!
 //! If the startup process notices the files before the promotion, the highest planted timeline becomes the
 //! parent of T. A lagging standby then streams its last segment from that timeline's file. So the highest id
-//! also gets a copy of the last segment. The files are written from the highest id down, so that the startup
-//! process cannot pick a planted timeline below the highest. `tests/differential` tests this on real servers.
+//! also gets a copy of the last segment. The startup process searches upward until an id is missing. The
+//! files are therefore written from the highest id down, so that it cannot pick a planted timeline below the
+//! highest. `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -23,8 +23,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of operations that write a whole data directory: `initdb`, clones and rewinds.
 pub(crate) const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long an operation may go without progress. Longer than any pause of a throttled process, but shorter
-/// than the whole operation in these tests.
+/// How long an operation may go without progress. Some tests slow a process down by pausing it repeatedly.
+/// This time is longer than one such pause, but shorter than the whole slowed operation.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Polls until the condition holds, and panics after [`TIMEOUT`].

@@ -70,7 +70,7 @@ async fn alone(lab: &Arc<PgLab>) -> PgMember {
     one
 }
 
-/// The registry of roles and databases, as JSON.
+/// Reads the registry: a JSON comment on a role that records what was created or adopted for each resource.
 async fn registry(session: &Session) -> String {
     const QUERY: &str =
         "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid WHERE rolname = 'matriarch_resources'";

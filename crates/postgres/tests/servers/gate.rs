@@ -25,7 +25,7 @@ each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async 
     let session = one.session().await;
     postgres::passwords::apply(&session, Account::Superuser, "secret").await.unwrap();
     let mut two = PgMember::standby_of(&mut one, 2).await;
-    // Without title updates, process titles do not show which clients are authenticating.
+    // Closing the gate must work even if process titles do not show which clients are authenticating.
     two.configure(user_parameters(&[("update_process_title", "off")], &[])).await;
     // `pg_stat_activity` does not list a background worker without a database. Closing the gate must not
     // mistake it for a client.

@@ -127,7 +127,8 @@ each_major!(a_clone_from_a_frozen_source_is_given_up, async |lab| {
                 break row.get(0);
             }
         };
-        // Slow the source down until the first progress report, because reports come only once per second.
+        // Progress reports come only once per second. Slow the source down, so that the clone cannot finish
+        // before the first one.
         let throttle = Throttle::process(source, 64 << 20);
         begins.await.unwrap();
         drop(throttle);

@@ -22,7 +22,7 @@ each_major!(p05_a_value_that_show_displays_is_not_in_force_while_the_checkpointe
     let session = one.session().await;
     let short = Duration::from_millis(700);
     let result = apply_standby_names(&one.layout, &session, &one.settings, &Names::Alone, short).await;
-    // The timeout may also expire during a statement. Either error means that there is no proof.
+    // The timeout may also expire during a statement. Either error means that no commit was seen waiting.
     assert!(
         matches!(result, Err(NamesError::NotInForce { .. } | NamesError::Sql(SqlError::Timeout { .. }))),
         "{result:?}"

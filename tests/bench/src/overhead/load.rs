@@ -13,8 +13,8 @@ use tokio::process::Command;
 
 use crate::percentiles::percentile;
 
-/// How long pgbench runs on one primary before it switches to the other one. Short turns expose both to the
-/// same variations in the speed of a shared machine.
+/// pgbench alternates between two primaries, one with an agent and one without, in turns of this length.
+/// Short turns expose both to the same variations in the speed of a shared machine.
 pub(super) const SLICE: Duration = Duration::from_secs(2);
 const THREADS: u32 = 2;
 

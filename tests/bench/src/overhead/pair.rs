@@ -135,7 +135,8 @@ fn override_settings(api: &FakeApiServer) -> Result<()> {
     let mut map = api.get("configmaps", &names::settings(CLUSTER)).context("there are no settings")?;
     let text = map["data"][names::SETTINGS_KEY].as_str().context("there are no settings")?;
     let mut settings: Value = serde_json::from_str(text).context("read the settings")?;
-    // Use the product's defaults, because they determine how often agents poll and send announcements.
+    // Use the product's default timings, because the agents' overhead depends on how often they poll and
+    // send.
     settings["failover"] = json!({"detectionMs": 2000, "fenceMs": 3000, "shrinkAfterMs": 5000});
     settings["postgres"]["parameters"] =
         PARAMETERS.iter().map(|(name, value)| (*name, json!(value))).collect();

@@ -41,7 +41,7 @@ impl Span {
     }
 
     /// The microseconds for which both spans certainly overlap, or `None` if one may have ended before the
-    /// other began.
+    /// other began. The clients' clocks may differ by `skew` microseconds.
     pub(crate) fn overlap(&self, other: &Self, skew: u64) -> Option<u64> {
         let begin = self.first_ended.max(other.first_ended);
         let end = self.last_began.min(other.last_began);

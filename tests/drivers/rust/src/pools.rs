@@ -16,7 +16,8 @@ const RETRIED: [&str; 5] = ["25006", "28000", "57P01", "57P02", "57P03"];
 const WRITE: &str = "with written as (insert into pool_writes values ($1, $2) on conflict do nothing) \
                      select host(inet_server_addr())";
 
-/// Runs several writers until each has written to a second server. Returns the text to print after `ok`.
+/// Runs several writers until each has written to a second server. Returns the number of writes and the
+/// longest write's milliseconds, separated by a tab.
 pub(crate) async fn write() -> Result<String> {
     let pool = PgPool::connect(&read("uri")?).await?;
     let mut writers = Vec::new();

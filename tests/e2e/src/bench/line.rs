@@ -22,13 +22,13 @@ use super::timeline::FaultTimeline;
 pub(crate) struct Series {
     /// The name of the measured system.
     pub(crate) peer: String,
-    /// The merge patch for the manifest, as JSON.
+    /// The merge patch for the measured cluster's manifest, as JSON.
     pub(crate) settings: String,
     /// Other command-line options, without their leading dashes.
     pub(crate) options: Vec<String>,
 }
 
-/// The option under which an unrelated EndpointSlice changes continuously.
+/// The command-line option that makes the benchmark change an unrelated EndpointSlice continuously.
 pub(crate) const SLICE_CHANGES: &str = "slice-changes";
 /// The default duration, in seconds, of a fault that must cause no failover.
 pub(crate) const DEFAULT_AWAY_S: u64 = 60;
@@ -40,7 +40,7 @@ pub(crate) struct ResultLine {
     /// The name of the measured system.
     #[serde(default = "default_peer")]
     pub(crate) peer: String,
-    /// The merge patch for the manifest.
+    /// The merge patch for the measured cluster's manifest.
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice changed every 500 ms, so that kube-proxy's rate limit applies (K4).
     #[serde(default)]
@@ -90,7 +90,8 @@ pub(crate) struct ResultLine {
     pub(crate) acknowledged: u64,
     /// Attempts whose outcome the clients do not know.
     pub(crate) doubtful: u64,
-    /// Acknowledged rows that are not in the database. They fail the repetition unless the mode allows loss.
+    /// Acknowledged rows missing from the database. They fail the repetition unless the durability mode
+    /// allows loss.
     pub(crate) lost: u64,
     /// The bytes of WAL that the system reported as lost. Set only if the mode allowed the lost rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,7 +157,8 @@ pub(crate) fn read_and_warn(file: &Path) -> Result<Vec<ResultLine>> {
 
 /// Reads the file. A file that does not exist counts as empty.
 ///
-/// Fails if the file exists but cannot be read, because treating it as empty would restart the series.
+/// Fails if the file exists but cannot be read, because the benchmark would otherwise redo the repetitions
+/// that the file holds.
 fn read(file: &Path) -> Result<ResultFile> {
     let opened = match File::open(file) {
         Ok(opened) => opened,

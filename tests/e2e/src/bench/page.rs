@@ -1,4 +1,5 @@
-//! Renders the report in Markdown. It depends only on the result file, so it is the same on every machine.
+//! Renders the failover benchmark's report in Markdown. The report depends only on the result file, so it is
+//! the same on every machine.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -20,7 +20,8 @@ const WIDTH: f64 = 960.0;
 const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
-/// The height of a panel, which shows the writes over one kind of client connection, such as `kept`.
+/// The height of a panel, which shows the writes over one kind of client connection, such as `kept` (one
+/// connection for all writes).
 const PANEL_HEIGHT: f64 = 110.0;
 const PANEL_GAP: f64 = 26.0;
 const BAND_HEIGHT: f64 = 22.0;

@@ -3,7 +3,8 @@
 use super::line::{self, Series};
 use crate::faults::Fault;
 
-/// Percentiles of the longest time without an acknowledged write, in milliseconds.
+/// Limits for the percentiles, over all repetitions of a fault, of the longest time without an acknowledged
+/// write, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GapTarget {
     pub(crate) p50: u64,

@@ -257,7 +257,8 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // Standbys restart first, so a second fault may remove the primary before its own restart.
+            // No new epoch is required: standbys restart first, and a second fault may remove the primary
+            // before its turn to switch over.
             Self::RollingRestart => Expected::Pause,
             _ if self < Self::AgentKilled => Expected::NewEpoch,
             _ => Expected::Nothing,

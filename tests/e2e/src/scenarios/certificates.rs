@@ -22,7 +22,8 @@ use crate::world::{E2eWorld, now};
 /// The replacement is slow on purpose: clients get two minutes to read the new authority from their Secret.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(420);
 
-/// Requests a new authority by the annotation. A failover afterwards shows that the members trust each other.
+/// Requests a new authority by annotating the cluster. A failover afterwards shows that the members trust
+/// each other.
 pub(crate) async fn authority_replaced(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

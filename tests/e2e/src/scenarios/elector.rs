@@ -1,8 +1,8 @@
 //! Tests the elector, a sidecar that elects one of an application's pods as the leader. The application asks
 //! its sidecar every 100 ms who leads.
 //!
-//! Fails if a leader trusts the record instead of its own deadline (an isolated pod then leads beside its
-//! successor), a deleted leader does not release its lease, or the electors ignore their watch.
+//! Fails if a leader that cannot renew its lease leads past its deadline (an isolated pod then leads beside
+//! its successor), a deleted leader does not release its lease, or the electors ignore their watch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

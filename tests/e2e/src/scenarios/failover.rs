@@ -178,7 +178,8 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
-    // Count up to now, because a former primary must not acknowledge anything after its return either.
+    // Count the writes from the cut until now, because a former primary must not acknowledge anything after
+    // its return either.
     let alone = inside.between(world, cut, now()).await?;
     // The session must have attempted writes, or the next check would prove nothing.
     ensure!(

@@ -117,8 +117,8 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
 }
 
 /// Returns the standby that survives, and the standby that is lost with the primary. The surviving node needs
-/// an operator to pass the request to the members. The two operators run on different nodes, so at least one
-/// shares a node with a standby.
+/// an operator to pass the request to the members. The two operators run on two of the three nodes, and each
+/// node has one member, so at least one shares a node with a standby.
 async fn choose_survivor(world: &E2eWorld, seen: &ClusterSnapshot) -> Result<(MemberPod, MemberPod)> {
     let operators = ListParams::default().labels("app.kubernetes.io/name=matriarch-operator");
     let pods = Api::<Pod>::all(world.client.clone()).list(&operators).await?.items;

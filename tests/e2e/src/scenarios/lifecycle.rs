@@ -156,7 +156,8 @@ fn priority(pod: &str, value: &Value) -> Value {
 /// seconds. The address stays in `pgwrite` until the old agent, the new agent or the operator removes it.
 ///
 /// This scenario fails if a stopping leader leaves its address in the EndpointSlice. The operator's own
-/// cleanup of the slice is tested in `tests/operator`, because here the member returns before it happens.
+/// cleanup of the slice is tested in `tests/operator`, because here the member is back before the operator
+/// acts.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});

@@ -13,7 +13,8 @@ use crate::steps::restricted_pod_spec;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// The scenario runs all blocks marked `sh` in order; they expect the two servers in `OLD` and `NEW`.
+/// The scenario runs this page's `sh` blocks in order. They read the connection strings of the two servers
+/// from the environment variables `OLD` and `NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("../../../../crates/postgres/tests/servers/migration/source.sql");
 const POD: &str = "migrate";

@@ -98,7 +98,7 @@ pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let (text, longest) = gaps(&client.between(world, since, now()).await?);
     world.say(format!("gap: {text}"));
     faults::end_all(world).await?;
-    // The lease of at least 15 s must expire first.
+    // The target is high because no failover begins until the old primary's lease (at least 15 s) expires.
     report_duration(world, "longest gap", longest, Duration::from_secs(25), HANG_LIMIT)?;
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
@@ -154,7 +154,8 @@ pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
 }
 
 /// Fails if the agent uses a setting that only some major versions have, runs a tool of another major
-/// version, or trusts the control file of PostgreSQL 15 in a rewind.
+/// version, or rewinds before the new primary's first checkpoint, when `pg_rewind` of PostgreSQL 15 wrongly
+/// finds nothing to do (P22).
 pub(crate) async fn majors(world: &E2eWorld) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;

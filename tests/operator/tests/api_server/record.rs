@@ -1,4 +1,5 @@
-//! A lost record is never replaced by an empty one while data may exist: initdb could run (K15, K20).
+//! A lost record is never replaced by an empty one while data may exist, because an empty record lets a
+//! member run initdb (K15, K20).
 //!
 //! Fails if the operator creates a record whenever there is none.
 

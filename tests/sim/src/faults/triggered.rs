@@ -3,7 +3,8 @@
 //! Such a window lasts milliseconds. A random fault hits it in one seed of a thousand, but a triggered fault
 //! hits it in most seeds. A triggered fault does only what could also happen by chance: a crash, a cut
 //! connection, or a lost or late response. Some safety rules matter only in such windows; `mutation.rs` lists
-//! them.
+//! them. A "win" is the swap by which an elected member becomes the leader. The "lease" is the time for which
+//! a leader in asynchronous mode may serve after it has renewed the record.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -33,7 +34,7 @@ pub(crate) enum Moment {
     Forgotten,
     /// An electorate was added to the record ("widened").
     Widened,
-    /// An electorate was widened for a setting that the user will change back.
+    /// An electorate was widened because a user changed the number of acks, and the user will undo that.
     Turned,
     /// An electorate gained a member that will lose its node.
     Joined,

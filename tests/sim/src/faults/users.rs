@@ -31,7 +31,8 @@ impl World {
         deleted && spare
     }
 
-    /// A user deletes the write route's EndpointSlice, or points it at another pod.
+    /// A user deletes the write route (the EndpointSlice that sends clients to the primary), or points it at
+    /// another pod.
     pub(super) fn damage_route(&mut self, m: usize) {
         let boot = self.boot(m);
         if self.dice.permille(500) {
@@ -52,7 +53,8 @@ impl World {
         self.later(until, Event::Heal(Heal::SynchronousCommit));
     }
 
-    /// Steps the wall clock of a member's node. No deadline may depend on that clock (§5).
+    /// Steps the wall clock of a member's node. No deadline may depend on that clock (§5), so the member sees
+    /// the step only if the rule `boottime` is switched off.
     pub(super) fn step_wall_clock(&mut self, m: usize) {
         let by = self.dice.millis(500, 60_000);
         let back = self.dice.permille(500);

@@ -1,5 +1,6 @@
 //! Checks that a new electorate is added beside the old ones, that old ones stay as long as they are needed
-//! (I8, I9), and that no member rewinds before the leader's epoch is committed (I12).
+//! (I8, I9), and that no member rewinds before the leader's epoch is committed (I12). An epoch is committed
+//! when the electorates of older epochs leave the record.
 //!
 //! The checks run when a swap takes effect and when a rewind begins.
 
@@ -91,10 +92,10 @@ impl World {
     }
 
     /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
-    /// destroys a copy (I12). Under `WhenShort::Block` the commit may need the diverged members, so they may
-    /// rewind once the epoch has stayed uncommitted for `shrink_after`. They should then rewind one at a
-    /// time, but only the tests in `ha` check that, because two members that do not hear each other may begin
-    /// together.
+    /// destroys a copy (I12). Under `WhenShort::Block`, committing the epoch may need acknowledgements from
+    /// the diverged members, so they may rewind once the epoch has stayed uncommitted for `shrink_after`.
+    /// They should then rewind one at a time, but only the tests in `ha` check that: in a simulation, two
+    /// members that do not hear each other may begin together.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {

@@ -1,8 +1,8 @@
 //! The conditions that a scenario, a script for the simulated cluster, waits for or checks.
 //!
 //! A failed condition is an error even when the scenarios' expected output is regenerated, so that no
-//! scenario silently stops testing what it was written for. An unknown condition is an error, too, because
-//! its negation would always hold.
+//! scenario silently stops testing what it was written for. An unknown condition is an error, too: if it
+//! counted as false, `not` with a misspelled condition would always hold.
 
 use anyhow::Context;
 use ha::{Gate, MemberName, Names};

@@ -21,7 +21,8 @@ use crate::driver::context::Context;
 
 /// A clone fails after this long without progress. The whole copy may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// Long, because the disk may still be flushing the copy, and a timeout would discard the copy.
+/// Timeout for reading a new copy's control file. It is long because the disk may still be flushing the copy,
+/// and a timeout would discard the copy.
 pub(super) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// With this much of the volume free, the old directory and the new copy usually both fit.

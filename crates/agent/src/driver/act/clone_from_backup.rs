@@ -25,7 +25,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// A backup with at most this much WAL to replay may be preferred to the leader, whatever `REPLAY_COST` says.
+/// A backup with at most this much WAL to replay may be preferred to the leader, even if `REPLAY_COST` makes
+/// the replay seem slower than copying the database.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -183,7 +184,8 @@ impl CloneSource {
             // The first segment of a timeline also contains the parent timeline's WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
-            // Fetch up to the leader's latest position, because the leader may have removed older WAL by now.
+            // Read the leader's position again: it keeps writing, and may by now have removed the WAL that
+            // follows its earlier position.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !self.repository.fetch(&file, &data).await? {
                 return Ok(end);

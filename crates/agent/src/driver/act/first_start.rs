@@ -53,8 +53,8 @@ async fn start_provision_and_stop(
     stop::stop_postgres(context, StopMode::Fast).await
 }
 
-/// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file with the gate open, and has
-/// the server parse it. A reload during that time would admit clients.
+/// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file with the gate open, and
+/// has the server parse it without a reload, which would admit clients.
 async fn find_hba_errors(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;

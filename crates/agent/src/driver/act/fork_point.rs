@@ -2,8 +2,8 @@
 
 use ha::{Lsn, Position, Record, Timeline};
 
-/// Returns the last position up to which the timeline `mine` can match the leader's WAL. Returns `None` if
-/// `mine` is the leader's timeline or the history does not reach back far enough.
+/// Returns the last position up to which this member's WAL, on the timeline `mine`, can match the leader's
+/// WAL. Returns `None` if `mine` is the leader's timeline or the history does not reach back far enough.
 pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
     let parent = |of: Timeline| -> Option<(Timeline, Lsn)> {
         let entry = record.history.iter().rev().find(|it| it.timeline == of && it.parent.is_some())?;

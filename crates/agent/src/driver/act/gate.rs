@@ -45,15 +45,15 @@ pub(super) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     opened
 }
 
-/// Opens the gate of a standby to readers, after `pgwrite` has stopped pointing to it.
+/// Opens the gate of a standby to readers, after the write Service has stopped pointing to it.
 pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     let session = context.session().await?;
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // Clear `closed_by_this_agent` first, because clients may get in from here on. Set `facts.gate` only
-    // after success, so that a cancelled attempt is repeated. Meanwhile it may say `Closed` for an open gate.
-    // That is safe: with the flag cleared, a promotion closes the gate again.
+    // `closed_by_this_agent` asserts that no client can get in, so clear it before opening. Set `facts.gate`
+    // only after success, so that a cancelled attempt is repeated. Meanwhile it may say `Closed` for an open
+    // gate. That is safe: with the flag cleared, a promotion closes the gate again.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);

@@ -1,9 +1,9 @@
 //! Creates the first data directory of a cluster, and removes it again if another member was faster.
 //!
 //! PostgreSQL starts on the directory once before the record names this member (`first_start.rs`,
-//! `init_sql.rs`). Mistakes in the spec therefore show while there is no data, and the next attempt starts
-//! over with the corrected spec. This module must never touch a directory that the promise marks as part of a
-//! running cluster (S6).
+//! `init_sql.rs`). Mistakes in the spec therefore show before the directory holds users' data, and the next
+//! attempt starts over with the corrected spec. This module must never touch a directory that the promise
+//! marks as part of a running cluster (S6).
 
 use std::time::Duration;
 

@@ -45,7 +45,7 @@ pub(super) async fn promote(
     if context.rejects_connections().await {
         return rejecting_standby::promote(context, fence, end, names).await;
     }
-    // For now, use the record that this member wrote when it won. `ensure_still_won` reads it again below.
+    // Prepare with the record that this member wrote when it won. `ensure_still_won` reads it afresh below.
     let record = known_won_record(context, fence)?;
     let began = clock::now();
     let session = context.session().await?;
@@ -54,7 +54,7 @@ pub(super) async fn promote(
         tokio::join!(keep_won_record(context, &record), close_gate(context, &session, &settings));
     kept?;
     closed?;
-    // Let the probe report the closed gate, so that `pgwrite` can be pointed here.
+    // Let the probe report the closed gate, so that the Service `pgwrite` can be pointed at this pod.
     context.probe_now.notify_one();
     let closed = clock::now();
     plant_history(context, end, timeline).await?;

@@ -122,8 +122,8 @@ async fn open_source(
     let repository = repository.with_context(|| format!("spec.backup has no repository {name}"))?;
     if let Some(cluster) = &from.cluster_uid {
         let source = open(context, repository, Some(cluster), "restore").await?;
-        // The credentials may not allow listing the parent directory, so try that only if this cluster's
-        // directory is empty.
+        // The credentials may not allow listing the parent directory, so do that only if the directory named
+        // by `cluster_uid` is empty.
         if !source.list().await?.is_empty() {
             return Ok(source);
         }

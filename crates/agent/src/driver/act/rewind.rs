@@ -1,8 +1,9 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
 //! A rewind may begin only when the leader's control file shows the leader's timeline (P22). The leader's
-//! epoch must also be committed, unless it cannot be committed without this member (I12). A half-rewound
-//! directory must always be marked durably, so that it is never started (§4 step 10).
+//! epoch must also be committed (a quorum has flushed its first WAL record), unless that quorum needs this
+//! member (I12). A half-rewound directory must always be marked durably, so that it is never started (§4 step
+//! 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;

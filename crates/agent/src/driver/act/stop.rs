@@ -35,7 +35,8 @@ const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the checkpointer may take to exit. It still has to write the cumulative statistics.
 const CHECKPOINTER_EXIT_TIMEOUT: Duration = Duration::from_millis(50);
-/// If walsenders still run after this long, the agent polls the control file for the shutdown checkpoint.
+/// If walsenders still run this long after a clean stop began, the agent polls the control file for the
+/// shutdown checkpoint.
 const SLOW_STOP_AFTER: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -82,8 +83,8 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
         }
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
-    // Make the agent's probe of PostgreSQL report the stop now, because the standbys seal as soon as their
-    // streams end. If this leader still seemed to be serving, it would read those seals as an attempt to
+    // Make the agent's probe of PostgreSQL report the stop now. The standbys seal as soon as their streams
+    // end, and if this leader still believed that it serves, it would read those seals as an attempt to
     // replace it and raise its epoch, which would restart the switchover.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();

@@ -13,7 +13,7 @@ pub(crate) const MAX_PROBLEM_CHARS: usize = 1000;
 /// Shared by the task that pushes WAL to a repository and the task that makes its backups.
 pub(crate) struct Destination {
     pub(crate) repository: Repository,
-    /// Whether the repository accepts WAL, which every backup needs. `None` during the first attempt.
+    /// Whether the repository accepts WAL, which every backup needs. `None` until it has been tried.
     pub(crate) connected: watch::Sender<Option<bool>>,
     /// Notified when PostgreSQL has finished a WAL file.
     pub(crate) wal_ready: Notify,

@@ -89,7 +89,7 @@ async fn run_backup_step(
     let backup = settings.backup.as_ref().context("spec.backup is gone")?;
     let retention =
         backup.find_written(Some(destination.name())).context("the repository is gone")?.retention();
-    // Expiry comes first, because a full store needs the room. Its failure must not prevent the backup.
+    // Expiry comes first, to make room for the backup. A failed expiry must not prevent the backup.
     let expired = expire(&repository, &info, retention).await;
     if matches!(expired, Ok(true)) {
         report::update_status(&repository.info().await?, &mut destination.state().status);

@@ -32,7 +32,8 @@ pub(super) async fn load(context: &Context) {
     }
 }
 
-/// Stores the gaps that a standby learns from the leader, in case it leads after all members have restarted.
+/// Stores the gaps that a standby learns from the leader. The standby needs them if it becomes the leader
+/// after all members have restarted.
 pub(super) async fn keep_stored(context: Arc<Context>) {
     let mut stored = context.archiving.gaps().clone();
     loop {
@@ -88,8 +89,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because the
-/// agent must be able to drop unarchived WAL even when the volume is full.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because
+/// dropping unarchived WAL stores a gap, and must work even when the volume is full.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

@@ -9,7 +9,7 @@ use api::{BackupType, Schedule};
 use backup::{BackupKind, Info};
 use jiff::Timestamp;
 
-/// Key of the annotation that holds the UID of the PostgresBackup that requested a backup.
+/// Key of the pgBackRest annotation that holds the UID of the PostgresBackup that requested a backup.
 pub(super) const REQUEST_ANNOTATION: &str = "request";
 
 #[derive(Debug, Clone, PartialEq, Eq)]

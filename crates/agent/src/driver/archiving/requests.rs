@@ -21,7 +21,7 @@ const SOCKET_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the size of the unarchived segments is checked against its limit.
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Never returns.
+/// Answers requests on the agent's Unix socket for `archive_command`. Never returns.
 pub(super) async fn serve(context: Arc<Context>) {
     let listener = loop {
         match listen(&context) {

@@ -18,7 +18,7 @@ use crate::driver::cluster_config::ClusterConfig;
 use crate::driver::context::Context;
 use crate::driver::peer_presence::is_present;
 
-/// Key of the annotation that names the standby that a backup was read from.
+/// Key of the pgBackRest annotation that names the standby that a backup was read from.
 pub(super) const STANDBY_ANNOTATION: &str = "standby";
 const SERVER_RESTART_DELAY: Duration = Duration::from_secs(10);
 

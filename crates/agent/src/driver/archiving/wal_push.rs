@@ -119,7 +119,7 @@ impl<'a> Pusher<'a> {
     async fn is_needed(&self, file: &str, size: SegmentSize) -> anyhow::Result<bool> {
         let layout = &self.context.layout;
         let verdict = verdict_for(&self.context.archiving.duty.borrow(), file);
-        // Since the file was listed, it may have stopped waiting for the archive.
+        // The file may have stopped waiting for the archive after it was listed.
         if verdict == Verdict::Done || !is_waiting(layout, file).await? {
             return Ok(false);
         }

@@ -63,7 +63,8 @@ pub(super) fn leader_status(
                     Some("the leader does not hear its agent".to_owned())
                 },
                 recovering: is_heard && findings.is_some_and(|it| it.recovering),
-                // Only the leader compares passwords. A former leader may still send an old result.
+                // Only the leader compares the roles' passwords with their Secrets. Ignore a peer's result,
+                // which is left over from when it led.
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),

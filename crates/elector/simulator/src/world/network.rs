@@ -119,7 +119,7 @@ impl LeaseWorld {
             return;
         }
         let now = node.clock.at(self.now);
-        // The event is delivered even while a request is in flight, whereas the real driver would wait.
+        // The event is delivered even while a request is in flight, whereas a real candidate would wait.
         if let Some(candidate) = node.candidate.as_mut() {
             candidate.observe_lease(stored, now);
         }

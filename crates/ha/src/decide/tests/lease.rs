@@ -93,12 +93,13 @@ fn writes_by_others_do_not_extend_the_lease() {
 #[test]
 fn a_renewal_counts_from_its_first_try() {
     let (mut memory, mut view) = renewed_leader();
-    // The next renewal gets no answer and is retried on the same snapshot. Either try may have taken effect.
+    // The next renewal gets no answer and is retried on the same version of the record. Either try may have
+    // taken effect.
     let (first, second) = (NOW.after(Duration::from_secs(5)), NOW.after(Duration::from_secs(9)));
     assert!(renewal(&decide(&mut memory, &view, first)).is_some());
     let decision = decide(&mut memory, &view, second);
     memory.won(renewal(&decision).expect("again").clone().won(Version("9".into())));
-    // Reporting the same win again must not extend the lease.
+    // Reporting the same successful swap again must not extend the lease.
     let token = renewal(&decision).expect("again").clone().won(Version("9".into()));
     let _ = decide(&mut memory, &view, second);
     memory.won(token);

@@ -5,7 +5,7 @@ use crate::decision::Refusal;
 use crate::record::DataLoss;
 use crate::settings::Forced;
 
-/// `pg-1` is sealed at 50, hears no peer, and is forced to lead by a request that names `epoch`.
+/// `pg-1` is sealed at WAL position 50, hears no peer, and is forced to lead by a request that names `epoch`.
 fn asked(epoch: u64) -> View {
     let mut view = candidate(record(), at(1, 50), None);
     view.settings.forced = Some(Forced { member: id(1).name, epoch: Epoch(epoch) });

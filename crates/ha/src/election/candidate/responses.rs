@@ -51,9 +51,9 @@ impl Candidate {
                     LeaseState::Record { record, .. } => record.number(),
                     _ => None,
                 };
-                // The read may return an older version than the known one. If a watch showed the known one
-                // during the read, the result is stale and is ignored. If it was known before the read began,
-                // the Lease was restored to an older state, and the result is current.
+                // The read may return an older version than the known one. If the newer version was learned
+                // during the read, the result is stale and is ignored. If the newer version was known before
+                // the read began, the Lease was restored to an older state, and the result is current.
                 self.must_read = false;
                 if record.number() >= known || self.learned_at <= started {
                     self.learn_record(record, started, now, false);

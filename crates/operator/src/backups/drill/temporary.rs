@@ -1,5 +1,6 @@
-//! Builds the temporary cluster of a restore drill. It has one member and copies only what a restore needs
-//! from the original. It must not be able to affect the original, its clients or other databases.
+//! Builds the temporary cluster of a restore drill, a trial restore of a cluster's backups. The temporary
+//! cluster has one member and copies only what a restore needs from the original. It must not be able to
+//! affect the original, its clients or other databases.
 
 use std::collections::BTreeMap;
 

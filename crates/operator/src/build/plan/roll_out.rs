@@ -11,7 +11,7 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
-    /// Every pod has the active template.
+    /// Every pod has the active template, the one that the StatefulSet is to use.
     Done,
     /// The next pod must wait, for this reason.
     Wait(String),

@@ -38,7 +38,7 @@ pub(crate) async fn connect(config: &Config) -> Result<Client, tokio_postgres::E
 }
 
 impl PgMember {
-    /// Opens a session of the agent. Its commits do not wait for standbys.
+    /// Opens a session as the agent does. Its commits do not wait for standbys.
     pub(crate) async fn session(&self) -> Session {
         Session::open(&self.layout, TIMEOUT).await.unwrap()
     }
@@ -111,8 +111,8 @@ impl PgMember {
     }
 
     /// Dirties so many pages that the checkpoint after a standby's promotion takes a minute, unless a fast
-    /// checkpoint is requested. A test cannot delay that checkpoint by freezing the checkpointer, because on
-    /// PostgreSQL 19 a promotion can wait for every process.
+    /// checkpoint is requested. Freezing the checkpointer instead could block the promotion itself, which on
+    /// PostgreSQL 19 can wait for every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";

@@ -76,7 +76,8 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let (_one, two) = PgMember::pair(&lab).await;
-    // Block the promotion until all clients wait. Spread their starts over the 100 ms polling interval.
+    // Block the promotion until all clients wait. `pg_promote` polls every 100 ms, so spread their starts
+    // over that interval.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let session = two.session().await;

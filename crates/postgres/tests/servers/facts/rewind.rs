@@ -143,7 +143,8 @@ async fn ready_to_rewind(lab: &Arc<PgLab>) -> (PgMember, PgMember) {
     (one, two)
 }
 
-/// Plain `pg_rewind`, without the preparation and the marker that [`postgres::command::rewind::rewind`] adds.
+/// Plain `pg_rewind`, without the preparation and the marker file for an unfinished rewind that
+/// [`postgres::command::rewind::rewind`] adds.
 fn plain_rewind(one: &PgMember, two: &PgMember) -> PgProgram {
     PgProgram::new(one.lab.binaries.program("pg_rewind"))
         .option("--target-pgdata", one.layout.data())
@@ -181,7 +182,7 @@ async fn kill_rewind_when(one: &PgMember, two: &PgMember, then: impl Fn(&str) ->
 
 // If `pg_rewind` is killed before it changes anything, the server starts and serves its diverged rows. If it
 // is killed late, the server accepts no connections. In between, either can happen, or the catalog is
-// unreadable. So such a directory must not be started at all (P22).
+// unreadable. So no server may start on the directory of an interrupted rewind (P22).
 each_major!(p22_a_rewind_that_was_killed_leaves_a_server_with_its_own_rows_or_none_at_all, async |lab| {
     let (mut one, two) = ready_to_rewind(&lab).await;
     // Kill `pg_rewind` before it changes anything. The server then starts as if no rewind were needed.

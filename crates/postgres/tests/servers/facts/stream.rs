@@ -51,7 +51,7 @@ each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| 
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // Slow the copy down: it first reports a flush position after half of `wal_sender_timeout`.
+        // Slow the copy down: it reports no flush position until half of `wal_sender_timeout` has passed.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(TIMEOUT * 3, |_| {})

@@ -24,7 +24,7 @@ const WRITE_DURATION: Duration = Duration::from_secs(3);
 pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
-    // The store's node must not be the one that is cut off later.
+    // The node that runs the backups' object store must not be the one that is cut off later.
     let spared = store::node(world, &namespace).await?;
     let options = ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() };
     let client = ClientPod::start(world, &original, &options).await?;

@@ -23,7 +23,7 @@ const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
 pub(crate) async fn outage(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("backup-outage").await?;
     store::start(world, &namespace).await?;
-    // Unarchived WAL may use a fifth of the volume.
+    // Members keep unarchived WAL only up to a fifth of the volume, and the outage's 200 MB must fit.
     let change = json!({"spec": {"backup": backup(), "storage": {"size": "2Gi"}}});
     let original = Cluster::minimal(world, &namespace, &change).await?;
     original.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

@@ -24,7 +24,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// PostgreSQL logs this when it has replayed all WAL without finding the target.
 const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target was reached";
-/// A `restore_command` that finds nothing, so that a second replay uses only the WAL that the first fetched.
+/// A `restore_command` that finds nothing. If a replay ends without finding the target, it may be repeated
+/// with no target and this command, and then uses only the WAL that was already fetched.
 const NO_ARCHIVE: &str = "exit 1";
 
 const VERIFICATION_FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
@@ -113,7 +114,8 @@ async fn replay(
         // timeline must be kept for the new archive.
         "archive_mode=on".to_owned(),
         // Accept no connections during replay: `start_errors()` reports why a server exited only if it never
-        // accepted one. It also lets limits such as `max_connections` be lower than in the original cluster.
+        // accepted one. With `off`, limits such as `max_connections` may also be lower than in the original
+        // cluster.
         "hot_standby=off".to_owned(),
         // Without workers, subscriptions cannot consume the original's changes, and extensions run no jobs.
         "max_worker_processes=0".to_owned(),
