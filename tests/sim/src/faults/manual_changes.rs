@@ -150,10 +150,9 @@ impl World {
         }
     }
 
-    /// A human confirms that the recorded leader's old process has ended. Only a human can know that once the
-    /// pod has moved to another node (§2). The human confirms only if the volume holds every commit. If an
-    /// election would need copies that are lost for good, the human also forces the recorded leader to lead
-    /// again, which loses nothing.
+    /// A human confirms that the recorded leader's old process has ended. After the pod has moved to another
+    /// node, only a human can know this (§2). The human confirms only if the volume holds every commit. If too
+    /// few members have intact data for an election, the human also forces the leader to lead again.
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {
@@ -183,7 +182,7 @@ impl World {
         }
     }
 
-    /// Whether the remaining copies could win an election.
+    /// Whether enough members still have intact data for an election to succeed.
     fn copies_elect(&self) -> bool {
         let is_copy = |member: &&Member| {
             let whole = member.data.as_ref().is_some_and(|data| !data.torn);
