@@ -1,8 +1,8 @@
 //! Reads samples that released versions wrote, to test that the current code can still read them.
 //!
 //! A format is compatible if the current type parses every sample and serializes it again without loss. A
-//! renamed or retyped field fails this round trip. Each package includes this file with `#[path]`. `RELEASED`
-//! is relative to the package's directory, where cargo runs tests.
+//! renamed or retyped field fails this round trip. Packages that test their formats include this file with
+//! `#[path]`. Cargo runs tests in the including package's directory, so `RELEASED` is relative to that.
 
 #![allow(dead_code, reason = "each package reads its part")]
 

@@ -51,7 +51,7 @@ enum Benchmark {
 /// With one of these options, a benchmark measures nothing and needs neither a rig nor images.
 const OFFLINE_OPTIONS: [&str; 3] = ["--table", "--help", "-h"];
 
-/// Starts the rig if necessary, installs this checkout on it, and measures. Resumes an interrupted series.
+/// Starts the rig if necessary, installs this checkout, and runs the benchmark or resumes an interrupted one.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (task, arguments) = match &arguments.benchmark {
         Benchmark::Failover { arguments } => ("failover", arguments),
@@ -82,7 +82,7 @@ fn peer_image(arguments: &[String]) -> Option<&str> {
     named.filter(|named| *named != "matriarch")
 }
 
-/// If the arguments mention the PostgreSQL image whose wall clock can be stepped, returns its short name.
+/// Returns the short name of the PostgreSQL image with an adjustable wall clock, if an argument mentions it.
 fn clock_image(arguments: &[String]) -> Option<&'static str> {
     arguments.iter().any(|argument| argument.contains(clock::REFERENCE)).then_some("clock")
 }

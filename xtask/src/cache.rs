@@ -89,7 +89,7 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
 pub(crate) struct Key(Sha256);
 
 impl Key {
-    /// Starts a key. `kind` includes a version: raise it when the build steps change.
+    /// Starts a key. `kind` names the build steps and includes a version: raise it when these steps change.
     pub(crate) fn new(kind: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(kind);

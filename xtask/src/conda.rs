@@ -12,9 +12,9 @@ use crate::command;
 
 const PACKAGED: [&str; 2] = ["1.33.4", "1.34.3"];
 
-/// A script that stands in for `kube`, the single binary into which the module `golang` compiles the
-/// Kubernetes programs. The name of the link that it is called through, or else its first argument, selects
-/// the program.
+/// A script that stands in for `kube`, the binary that contains all Kubernetes programs (see the module
+/// `golang`). Called through a symlink, it runs the program named like the link. Called as `kube`, it runs
+/// the program that its first argument names.
 const KUBE: &str = r#"#!/bin/sh
 name=${0##*/}
 if [ "$name" = kube ]; then name=$1; shift; fi

@@ -120,8 +120,8 @@ fn run_steps(
     let since = client::now();
     kubectl(target, ["delete", "pod", &before.name, "--force", "--grace-period=0", "--wait=false"])?;
     let after = await_members(target, Some(&before)).context("three members again")?;
-    // Measure the pause in the client's writes only after the failover, because the deleted primary keeps
-    // serving until the kubelet kills it.
+    // `resumed` returns once a write after `since` has succeeded. Call it only after the failover, because
+    // the deleted primary keeps accepting writes until the kubelet kills it.
     let gaps = client.resumed(since)?;
     print_done(&format!("writes go on; {gaps}"));
     println!("\nRoles after:\n{}", roles(target)?);

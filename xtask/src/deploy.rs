@@ -84,7 +84,7 @@ pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
     helm.args(["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", "180s", "--values"]);
     helm.arg(values.path());
     command::run("helm upgrade --install matriarch", helm)?;
-    // The tag is the same after every build, so the Deployment would not restart its pods by itself.
+    // Every build has the same image tag, so the Deployment would not restart its pods by itself.
     let operator = ["--selector", "app.kubernetes.io/name=matriarch-operator", "--namespace", NAMESPACE];
     let mut restart = target.kubectl(["rollout", "restart", "deployment"])?;
     command::output(restart.args(operator)).context("restarting the operator")?;
@@ -115,7 +115,7 @@ fn refuse_foreign_definitions(target: &DeployTarget) -> Result<()> {
 
 fn values_of(options: &ImageNames) -> Value {
     let (named, digest) = options.image.split_once('@').unwrap_or((&options.image, ""));
-    // A colon with a slash after it starts the port of a registry, not a tag.
+    // In `host:5000/name`, the colon starts the registry's port, not a tag.
     let tagged = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     let (repository, tag) = tagged.unwrap_or((named, "latest"));
     let postgres: serde_json::Map<String, Value> =

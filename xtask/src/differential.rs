@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::servers::{self, ServerRoot};
 use crate::workspace;
 
-/// Runs the test on every major version or on one. Other arguments are passed on to the test.
+/// Runs the comparison test on every major version or on one. Other arguments are passed on to the test.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Only this major version of PostgreSQL.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cache::{Cache, Key};
 use crate::{command, conda};
 
-/// The version whose Go module is checked in. The module of any other version is resolved at build time.
+/// The Kubernetes version whose Go module is checked in. Other versions are resolved at build time.
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
 const CONTAINERD_PROGRAMS: &[(&str, &str)] = &[

@@ -55,7 +55,7 @@ enum Extra {
     Patroni,
     /// PostgreSQL with a wall clock that can be stepped.
     Clock,
-    /// A program for every driver that the connection Secret must work with.
+    /// One test program for each PostgreSQL client library that the connection Secret must work with.
     Drivers,
     /// An S3 server for backups.
     S3,

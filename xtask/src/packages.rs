@@ -24,7 +24,7 @@ const NEEDED: [&str; 14] = [
     "util-linux",
 ];
 
-/// Installs the packages in [`NEEDED`]. Fails without root, which image builds and the rig also need.
+/// Installs the packages in [`NEEDED`]. Needs root, as do building images and running the rig.
 pub(crate) fn ensure_installed() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),

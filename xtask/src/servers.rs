@@ -30,7 +30,7 @@ const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 pub(crate) const PGBACKREST: &str = "MATRIARCH_PGBACKREST";
 pub(crate) const S3_SERVER: &str = "MATRIARCH_S3_SERVER";
 
-/// Not unpacked: large files that tests do not need, and devices, which are mounted instead.
+/// Paths that are not unpacked: large files that no test needs, and `/dev`, which is mounted instead.
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
 /// The root file system with the server programs of one major version.
@@ -71,7 +71,7 @@ impl ServerRoot {
 fn provide_backup_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
     let mut tools = Vec::new();
     if let Some(directory) = std::env::var_os(PGBACKREST) {
-        // pgBackRest runs only at this path. The mount ends with the namespace and leaves an empty directory.
+        // pgBackRest runs only at this path. After the test, only the empty mount point stays in `root`.
         let home = images::pgbackrest::PgbackrestBundle::home();
         let place = root.join(home.strip_prefix("/").unwrap_or(home));
         fs::create_dir_all(&place).with_context(|| format!("creating {}", place.display()))?;
@@ -118,8 +118,8 @@ pub(crate) struct Arguments {
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;
-    // `pivot_root` needs a mount point. `chroot` is not enough, because it would forbid the user namespaces
-    // that some tests create.
+    // Mount the root on itself, because `pivot_root` needs a mount point. After a mere `chroot`, the kernel
+    // would refuse the user namespaces that some tests create.
     mount_bind_recursive(&inside.root, &inside.root).context("mounting the root file system")?;
     let below = |path: &str| inside.root.join(path);
     let plain = MountFlags::NOSUID | MountFlags::NODEV;

@@ -60,7 +60,7 @@ enum Layer {
     Unit,
     /// The protocol under simulation.
     Sim,
-    /// Facts about PostgreSQL, and its adapter, on real servers.
+    /// Our assumptions about PostgreSQL, and our code that controls it, on real servers.
     Postgres,
     /// Real agents and PostgreSQL servers, with crashes between the agent's steps.
     Agent,
@@ -70,8 +70,8 @@ enum Layer {
     Chart,
     /// Scenarios on a real Kubernetes.
     E2e,
-    /// The demonstration and some scenarios on other versions of Kubernetes, with IPv6 and dual stack. Runs
-    /// only when named or with `--all`.
+    /// `cargo xtask demo` and some `e2e` scenarios on other versions of Kubernetes, with IPv6 and dual stack.
+    /// Runs only when named or with `--all`.
     Environments,
 }
 
@@ -166,7 +166,7 @@ fn run_layers_without_kubernetes(arguments: &Arguments) -> Result<Vec<LayerResul
     packages::ensure_installed()?;
     thread::scope(|scope| {
         let background = scope.spawn(|| {
-            // On Linux the priority belongs to the thread, and the processes that it starts inherit it.
+            // On Linux, `nice` lowers the priority of only this thread and the processes that it starts.
             rustix::process::nice(19).context("lowering the priority of the simulators")?;
             // Ignore build errors here: the layer that needs a program builds it again and reports them.
             let _ = Cache::open().and_then(|cache| RigPrograms::ensure(&cache, KUBERNETES));

@@ -2,7 +2,7 @@
 //! may mean that the pod was deleted (K11). Reports each successful write to the crash tests, so that they
 //! can kill the agent right after it.
 //!
-//! [`kubernetes::client`] renews refused credentials.
+//! A refused token is not renewed here, but in [`kubernetes::client`].
 
 use kubernetes::client::{ApiRequest, RequestObserver};
 use postgres::steps::{self, StepKind};

@@ -18,8 +18,8 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest packet that either side sends or accepts, in bytes.
 pub const MAX_PACKET: usize = 64 * 1024;
 
-/// The command that starts PostgreSQL. It has no environment variables, because they might not fit into a
-/// packet. The supervisor derives them from its own environment
+/// The command that starts PostgreSQL. It carries no environment variables, because they might not fit into a
+/// packet. The supervisor builds PostgreSQL's environment from its own
 /// ([`postgres::environment::server_environment`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -77,9 +77,9 @@ pub enum ToSupervisor {
     },
     /// Signal the postmaster, if there is one.
     Signal(PostmasterSignal),
-    /// The start of the leader's lease in asynchronous mode: the time just before the agent sent the last
-    /// renewal. The supervisor passes it to a restarted agent, because PostgreSQL may still be primary under
-    /// this lease.
+    /// In asynchronous mode, the leader may be primary only for a limited time, its lease. This reports when
+    /// the lease began: just before the agent sent its last renewal. The supervisor passes the time on to a
+    /// restarted agent, because PostgreSQL may still be primary under this lease.
     LeaseFrom {
         /// A time on the boot-time clock, which all agent processes share.
         at: Instant,
@@ -104,7 +104,7 @@ pub enum ToAgent {
         ending: bool,
         /// Whether SIGTERM has already arrived.
         terminating: bool,
-        /// The start of the lease that an earlier agent process held.
+        /// The time in the last [`ToSupervisor::LeaseFrom`] from an earlier agent process.
         lease_from: Option<Instant>,
     },
     /// The supervisor obtained the volume's lock after it sent `Hello`.

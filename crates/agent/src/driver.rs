@@ -187,9 +187,9 @@ impl Driver {
         self.context.route_drain.observe(self.routes.points_here(), leads(&view), now);
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
-        // To rebuild a lost record, the operator asks each member for its newest copy. A swap would outdate
-        // that copy, so this member answers only while the record is missing and no swap runs. Once a record
-        // exists again, this call withdraws the answer before any swap starts below.
+        // To rebuild a lost record, the operator asks each member for the newest record that it knows. A swap
+        // would outdate the answer, so this member answers only while the record is missing and no swap runs.
+        // Once a record exists again, this call withdraws the answer before any swap starts below.
         self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, &view), now);
         self.status.publish(&view, &decision);
         self.status.metrics().observe_volume(self.context.volume.space());
@@ -203,8 +203,9 @@ impl Driver {
         let closed = self.context.server_facts.get().gate == Gate::Closed;
         if announcement.condition == Condition::Standby && closed && !server_upkeep::is_named_successor(&view)
         {
-            // Keep a standby with a closed gate out of `pgread`. The successor in a switchover is exempt: it
-            // is about to become primary, and updating `pgread` first would delay `pgwrite` (K4).
+            // Keep a standby with a closed gate out of the read Service. Exempt the successor in a
+            // switchover: it is about to become primary, and removing it first would delay the write Service
+            // (K4).
             announcement.condition = Condition::Starting;
         }
         self.context.channel.announce(announcement.clone());
@@ -277,12 +278,12 @@ impl Driver {
             Some(SlotAct::Protocol(ServerActionKind::Stop) | SlotAct::Upkeep(Upkeep::Restart))
         );
         match self.probe.get().postgres {
-            // Report `Stopped` only after the stop act has ended, because no other act can start earlier.
+            // Hide `Stopped` while the act that stops PostgreSQL runs: no other act can start until it ends.
             Postgres::Stopped(_) if stopping => Postgres::Unknown { why: "it is being stopped".to_owned() },
             Postgres::Standby(_) | Postgres::Primary(_) | Postgres::Starting if gone => {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
             }
-            // The probe may have begun before the stop was requested.
+            // The probe may predate the stop request. `Starting` also stands for a server that is stopping.
             Postgres::Standby(_) | Postgres::Primary(_) if self.context.server_facts.get().stopping => {
                 Postgres::Starting
             }
@@ -415,8 +416,8 @@ impl Driver {
     fn keep_token(&mut self, fence: FenceToken) {
         self.log.won(&fence);
         self.memory.won(fence);
-        // In asynchronous mode, the leader holds a lease. Store its start time in the supervisor: a restarted
-        // agent that does not know when the lease expires must restart PostgreSQL.
+        // In asynchronous mode, the leader holds a time-limited lease (not the Lease object). The supervisor
+        // keeps its start time, or a restarted agent would not know its expiry and would restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
             && let Err(error) = self.context.postmaster.keep_lease(from)
         {

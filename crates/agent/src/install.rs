@@ -72,7 +72,8 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The first entry for a UID wins, so `postgres` comes first. The name `root` still resolves.
+/// Returns the passwd file. `postgres` comes first, as the first entry for a UID wins. `root` follows unless
+/// `uid` is 0.
 fn passwd(uid: u32, gid: u32) -> String {
     let mut text = format!("postgres:x:{uid}:{gid}:PostgreSQL:/tmp:/sbin/nologin\n");
     if uid != 0 {

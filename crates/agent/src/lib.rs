@@ -1,9 +1,9 @@
 //! The agent in every PostgreSQL pod.
 //!
-//! One binary has several subcommands: `install` copies it into the pod, `supervise` is PID 1, `run` is the
-//! agent itself, which takes part in the election and controls PostgreSQL, and `record` prints the cluster's
-//! record. The supervisor keeps working when the agent is broken. It holds the volume's lock, answers the
-//! liveness probe, and kills every PostgreSQL process when the agent does not respond.
+//! One binary has several subcommands. `install` copies the binary into the pod. `record` prints the
+//! cluster's record. `run` is the agent itself, which takes part in the election and controls PostgreSQL.
+//! `supervise` is the supervisor (PID 1), which keeps working when the agent is broken. It holds the volume's
+//! lock, answers the liveness probe, and kills every PostgreSQL process when the agent does not respond.
 
 mod api_request_metrics;
 pub mod archive_command;

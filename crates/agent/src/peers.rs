@@ -135,9 +135,9 @@ impl Channel {
         });
     }
 
-    /// Sets what this member answers when the operator asks for its copy of a lost (deleted) record. `at` is
-    /// when the main loop began the iteration that computed the answer. The answer is valid until the next
-    /// call, and for at most 2 s. `None` means that the member cannot confirm that the record is lost.
+    /// Sets the answer for the operator, which asks for this member's stored record when the Lease is lost
+    /// (deleted). `None` means that this member cannot confirm the loss. The answer is valid until the next
+    /// call, and for at most 2 s after `at`, the start of the driver iteration that computed it.
     pub fn set_lost_record_answer(&self, kept: Option<ha::Kept>, at: ha::Instant) {
         self.shared.lost_record.set(kept, at);
     }

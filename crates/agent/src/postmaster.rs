@@ -1,8 +1,8 @@
 //! PostgreSQL's processes, as the agent controls them through its supervisor (PID 1).
 //!
-//! This module reports that no process is left only after the supervisor has confirmed it. Heartbeats go to
-//! the supervisor only while the agent's main loop makes progress ([`LoopProgress`]). `tests/supervisor`
-//! tests both.
+//! This module gives two guarantees, which `tests/supervisor` tests. It reports PostgreSQL's processes as
+//! gone only after the supervisor has confirmed it. And it sends heartbeats to the supervisor only while the
+//! agent's main loop makes progress ([`LoopProgress`]).
 
 mod loop_progress;
 mod state;
@@ -28,7 +28,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// PostgreSQL could not be started or stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PostmasterError {
-    /// For example, a PostgreSQL process is left, another pod holds the lock, or the binary is missing.
+    /// For example, an old process still runs, another pod holds the volume's lock, or the binary is missing.
     #[error("the supervisor does not start PostgreSQL: {why}")]
     Refused { why: String },
     #[error("the supervisor does not answer within {timeout:?}")]
@@ -176,8 +176,8 @@ impl Postmaster {
         self.send(&ToSupervisor::Signal(PostmasterSignal::Reload))
     }
 
-    /// Tells the supervisor that the switchover is done and PostgreSQL is stopped. The supervisor then kills
-    /// the remaining processes and ends the container. The agent may exit after this call.
+    /// Tells the supervisor that the pod may end: any switchover is done and PostgreSQL is stopped. The
+    /// supervisor then kills the remaining processes and ends the container. The agent may exit after this.
     pub fn report_finished(&self) -> Result<(), PostmasterError> {
         self.send(&ToSupervisor::Finished)
     }
@@ -188,7 +188,7 @@ impl Postmaster {
         self.send(&ToSupervisor::LeaseFrom { at: from })
     }
 
-    /// The start of the lease that an earlier agent process stored with [`Self::keep_lease`].
+    /// When the lease began, as stored by an earlier agent process with [`Self::keep_lease`].
     pub fn kept_lease(&self) -> Option<Instant> {
         self.inner.lease_from
     }
@@ -198,7 +198,7 @@ impl Postmaster {
         *self.inner.state.borrow()
     }
 
-    /// The errors of the last postmaster that ended, if it never accepted connections; otherwise empty.
+    /// The errors logged by the last postmaster to exit. Empty if it ever accepted connections.
     pub fn start_errors(&self) -> String {
         self.inner.start_errors.borrow().clone()
     }

@@ -1,7 +1,7 @@
 //! Prints this member's copy of the record as a Lease that an administrator can create.
 //!
 //! An administrator needs this if the cluster's Lease was deleted and a member is permanently gone: the
-//! operator rebuilds a lost record only once *all* members have answered. Without a record, the cluster
+//! operator does not rebuild a lost record until *all* members have answered. Without a record, the cluster
 //! neither elects a leader nor initializes a database (§2).
 //!
 //! The command only reads the volume. It must never talk to the API server, and only a person may run it. The

@@ -78,7 +78,7 @@ struct Supervisor {
     lease_from: Option<Instant>,
     /// The nonce of the agent's last `Kill`, which the next `AllGone` repeats.
     nonce: u64,
-    /// Whether a dead agent's children, such as a clone, are being killed. The next agent waits for that.
+    /// Whether a dead agent's child processes are being killed. The next agent starts once they are gone.
     sweeping: bool,
     termination: Option<Termination>,
     logged_errors: BTreeMap<&'static str, Instant>,
@@ -291,7 +291,7 @@ impl Supervisor {
         }
     }
 
-    /// Kills PostgreSQL and the agent if the agent is silent, because it then cannot fence a primary (§5).
+    /// Kills PostgreSQL and the agent if the agent is silent. A silent agent cannot fence a primary (§5).
     fn kill_if_agent_is_silent(&mut self) {
         let running = self.postgres.is_running();
         let now = clock::now();

@@ -90,7 +90,7 @@ async fn readyz_status_and_metrics_show_what_was_published() {
     }
 }
 
-/// The kubelet waits only one second for an answer, and any pod may connect (K7).
+/// Any pod can open idle connections. They must not delay the kubelet, which waits only one second (K7).
 #[tokio::test]
 async fn the_kubelet_is_answered_at_once_and_idle_connections_do_not_pile_up() {
     let at = start_server(StatusHandle::default()).await;

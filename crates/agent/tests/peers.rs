@@ -195,7 +195,7 @@ async fn changes_wake_the_driver_immediately_and_heartbeats_do_not() {
     assert!(total / 20 < Duration::from_millis(50), "{:?} on average", total / 20);
 }
 
-/// Tests a certificate of another authority, as client and as server, and a client without TLS (K10).
+/// One stranger connects and listens with a certificate of another authority; a second uses no TLS (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_can_neither_send_nor_receive_announcements() {
     let cluster = PeerCluster::new();
@@ -255,7 +255,7 @@ fn kept(ordinal: u8) -> Kept {
     }
 }
 
-/// A member gives the answer that its main loop set last, unless that answer has expired (§2).
+/// Asked about a lost record, a member gives the answer that its driver set last, unless it has expired (§2).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authenticated_client_may_ask_about_a_lost_record() {
     let cluster = PeerCluster::new();
@@ -295,7 +295,7 @@ async fn questions_need_peer_certificates_on_both_ends() {
     assert!(matches!(nobody, Err(AskError::Connect(_))), "{nobody:?}");
 }
 
-/// An agent of an older version does not know the question, and closes the connection.
+/// An agent of an older version cannot parse `Question::LostRecord`, and closes the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asking_a_silent_or_older_agent_fails_in_time() {
     let cluster = PeerCluster::new();
@@ -320,7 +320,7 @@ async fn asking_a_silent_or_older_agent_fails_in_time() {
     assert!(matches!(older, Err(AskError::Answer(_))), "{older:?}");
 }
 
-/// Any pod may connect and then send nothing.
+/// The strangers here are idle TCP connections, which any pod can open without a certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_neither_end_a_members_connection_nor_keep_a_new_member_out() {
     let cluster = PeerCluster::new();

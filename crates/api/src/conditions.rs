@@ -30,7 +30,7 @@ pub mod types {
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
     /// True when there is a backup and the write-ahead log is archived.
     pub const BACKUP_HEALTHY: &str = "BackupHealthy";
-    /// True while an archive lacks WAL that was written after its last backup.
+    /// True while WAL written since a repository's last backup is missing from its archive.
     pub const ARCHIVE_GAP: &str = "ArchiveGap";
     /// True when the last restore drill has passed.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
@@ -71,8 +71,8 @@ pub mod reasons {
     pub const NOTHING_KEPT: &str = "NothingKept";
     /// The role, its password or its expiry was changed by SQL, and the operator does not revert that.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
-    /// The cluster is older than `spec.postgres.superuserLogin` and still lets the superuser log in over the
-    /// network, because clients may rely on that.
+    /// The cluster was created before the field `spec.postgres.superuserLogin` existed. It still lets the
+    /// superuser log in over the network, because clients may rely on that.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";
     /// The members' agent is too old to support what the spec asks for.
     pub const AGENT_TOO_OLD: &str = "AgentTooOld";
@@ -82,9 +82,9 @@ pub mod reasons {
     pub const REFUSED_BY_POSTGRESQL: &str = "RefusedByPostgreSQL";
     /// The leader has not created a role or database yet.
     pub const WAITING: &str = "Waiting";
-    /// A role or database is in a namespace that its cluster does not allow.
+    /// The cluster does not accept roles and databases from the namespace of this resource.
     pub const NAMESPACE_NOT_ALLOWED: &str = "NamespaceNotAllowed";
-    /// The operator may not read a namespace that a cluster allows.
+    /// The operator has no right to read a namespace from which a cluster accepts roles and databases.
     pub const NAMESPACE_NOT_READABLE: &str = "NamespaceNotReadable";
     /// A role or database names a cluster that does not exist.
     pub const CLUSTER_NOT_FOUND: &str = "ClusterNotFound";
@@ -142,7 +142,7 @@ pub mod reasons {
     pub const BACKUP_FAILS: &str = "BackupFails";
     /// The last backup has pages with wrong checksums.
     pub const BACKUP_DAMAGED: &str = "BackupDamaged";
-    /// An archive lacks WAL that was written after its last backup.
+    /// WAL written since a repository's last backup is missing from its archive.
     pub const WAL_MISSING: &str = "WalMissing";
     /// The restore into a temporary cluster and all checks succeeded.
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";

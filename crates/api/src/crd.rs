@@ -1,4 +1,4 @@
-//! Generates the custom resource definitions: derives them, and then corrects what the derive macro cannot.
+//! Generates the custom resource definitions with the derive macro, and then corrects the macro's output.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray, JSONSchemaPropsOrBool,

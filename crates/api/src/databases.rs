@@ -11,7 +11,8 @@ mod agent_interface;
 
 pub use agent_interface::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 
-/// A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login` with the keys of `<cluster>-app`.
+/// A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login`, which has the same keys as the
+/// Secret `<cluster>-app`.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "matriarch.dev",
@@ -219,8 +220,8 @@ pub struct ObjectStatus {
     #[schemars(length(max = 253))]
     pub secret: Option<String>,
 
-    /// Digest of the desired state that the conditions refer to. While it is unchanged, the operator keeps
-    /// the conditions after a failover until the new leader has reported.
+    /// Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
+    /// conditions until the new leader reports, unless the desired state has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub reported: Option<String>,

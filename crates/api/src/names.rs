@@ -98,8 +98,8 @@ pub fn databases_secret(cluster: &str) -> String {
     format!("{cluster}-databases")
 }
 
-/// The Secret that the applications of a PostgresRole use. No Secret of a cluster has this suffix, so the
-/// names cannot collide.
+/// The Secret with which applications log in as a PostgresRole. None of a cluster's own Secrets ends in
+/// `-login`, so a role and a cluster may have the same name.
 pub fn login_secret(role: &str) -> String {
     format!("{role}-login")
 }
@@ -115,9 +115,9 @@ pub fn repository(cluster: &str) -> String {
     format!("{cluster}-repository")
 }
 
-/// The PostgresBackup that the operator creates for a backup that no object requested, such as a scheduled
-/// one. `backup` is pgBackRest's label, such as `20261220-010000F_20261224-010000I`. Only its last part is
-/// used, which is unique.
+/// The PostgresBackup that the operator creates to show a backup that has none yet, such as a scheduled
+/// backup. `backup` is pgBackRest's label, such as `20261220-010000F_20261224-010000I`. Only the part after
+/// the last `_` is used, which is unique.
 pub fn shown_backup(cluster: &str, backup: &str) -> String {
     let own = backup.rsplit('_').next().unwrap_or(backup);
     format!("{cluster}-{}", own.to_ascii_lowercase())

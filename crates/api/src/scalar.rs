@@ -1,7 +1,7 @@
 //! A value that users may write without quotes: `max_connections: 200`, `cpu: 0.5`, `jit: off`.
 //!
-//! Numbers keep their decimal notation. YAML parses words such as `on`, `no` and `true` as booleans and loses
-//! their spelling. So booleans become `on` and `off`, which every boolean-like parameter accepts.
+//! Numbers become decimal text. YAML parses words such as `on`, `no` and `true` as booleans and loses their
+//! spelling. So booleans become `on` and `off`, which every boolean-like parameter accepts.
 
 use std::fmt;
 

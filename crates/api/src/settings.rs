@@ -1,9 +1,9 @@
 //! The interface between the operator and members: `settings.json` in the ConfigMap `<cluster>-settings`.
 //!
-//! The operator renders the file. Each agent watches the ConfigMap by name and keeps the last copy beside
+//! The operator renders the file. Each agent watches the ConfigMap by name and saves the latest file beside
 //! PGDATA, so agents need no permission to read PostgresClusters (K10). The file describes a *desired state*,
-//! so applying it again changes nothing, and no value can make a member break the protocol. The format has a
-//! version. Both sides ignore unknown fields, and most fields have a default.
+//! so applying it again changes nothing. No value in it can make a member break the protocol. The format has
+//! a version. Both sides ignore unknown fields, and most fields have a default.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,9 +129,9 @@ pub struct PostgresSettings {
     pub parameters: BTreeMap<String, String>,
     /// Libraries that are loaded at the start of the server.
     pub shared_preload_libraries: Vec<String>,
-    /// Lines of `pg_hba.conf`, after the agent's own and before the default.
+    /// Lines of `pg_hba.conf`. They are placed after the agent's own lines and before the default rule.
     pub hba: Vec<String>,
-    /// The Secret that has the values for `$(key)` in options of `hba`. Members may read it.
+    /// The Secret whose values replace `$(key)` in the options of the `hba` lines. Members may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_secret: Option<String>,
     /// Where the superuser may log in from. Defaults to anywhere, because older operators do not set it.

@@ -116,7 +116,7 @@ impl JsonSchema for Size {
         "Size".into()
     }
 
-    /// The schema has no pattern, because the CEL rule of each field has a better message.
+    /// The schema has no `pattern`: each field's CEL rule checks the syntax, with a better error message.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "string",

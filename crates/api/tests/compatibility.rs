@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// CEL rules that changed since a release and are known to refuse nothing new. They are listed here because a
 /// test cannot derive that from the text of a rule.
 const SHOWN_TO_BE_WIDER: [&str; 9] = [
-    // The released rules, restricted to clusters that have data.
+    // Four released rules that now apply only to clusters with data (`status.systemIdentifier` is set).
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(oldSelf.spec.version) || !has(self.spec.version) || self.spec.version == oldSelf.spec.version)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (has(self.spec.storage.storageClass) == has(oldSelf.spec.storage.storageClass) && (!has(self.spec.storage.storageClass) || self.spec.storage.storageClass == oldSelf.spec.storage.storageClass))",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!isQuantity(self.spec.storage.size) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.spec.storage.size)) >= 0)",
@@ -54,8 +54,8 @@ const FIXED: [&str; 7] = [
     "x-kubernetes-map-type",
 ];
 
-/// Converts a schema that accepts any scalar into the narrower int-or-string schema, so that it can be
-/// compared with a released int-or-string field. Returns other schemas unchanged.
+/// A field that was released as int-or-string may now accept any scalar. This narrows such a schema back to
+/// int-or-string, so that the wider type is not reported as a change. Returns other schemas unchanged.
 fn without_other_scalars(schema: &Value) -> Value {
     let mut schema = schema.clone();
     // No list or object can satisfy these contradictory limits, so they identify a scalar schema.

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::private_files::Secret;
 use crate::remote::Remote;
 
-/// The name under which pgBackRest knows the database. Each cluster has its own path, so one name is enough.
+/// pgBackRest's name for the database. All clusters use the same name, as each has its own repository path.
 pub(crate) const STANZA: &str = "postgres";
 /// The file that holds [`Gcs::key`], in the same directory as the configuration.
 pub(crate) const GCS_KEY_FILE: &str = "gcs-key.json";
@@ -120,19 +120,19 @@ pub(crate) fn render(
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
     // Otherwise a backup waits for the next checkpoint.
     out.line("start-fast", "y", "the start")?;
-    // This check refuses `archive_mode = always`, with which standbys archive, too. It is not needed here:
-    // every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
+    // Turn off the check that refuses `archive_mode = always`, with which standbys archive, too. That mode is
+    // safe here: every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;
     // A request fails after this many seconds. The caller retries.
     out.line("io-timeout", "20", "the timeout")?;
-    // Seconds that a backup waits for each of its WAL segments. After an outage, they queue behind a backlog.
+    // Seconds that a backup waits for each of its WAL segments to be archived. An outage can leave a backlog.
     out.line("archive-timeout", "900", "the timeout")?;
     out.line("lock-path", &path_of(&state.join("lock")), "the path of locks")?;
     out.line("log-level-file", "off", "the log")?;
     out.line("log-level-console", "off", "the log")?;
     out.line("log-level-stderr", "warn", "the log")?;
     out.line("log-timestamp", "n", "the log")?;
-    // WAL is compressed while clients write, so the fastest level is used.
+    // Use the fastest level for WAL, because its compression competes with the clients that are writing.
     out.0.push_str("[global:archive-push]\ncompress-level=1\n");
     let _ = writeln!(out.0, "[{STANZA}]");
     for pg in ["pg1"].into_iter().chain(server.standby.as_ref().and(Some("pg2"))) {

@@ -3,7 +3,7 @@
 //! The full text contains warnings, retries and whole HTTP requests. These differ at each attempt, so a
 //! status condition that quoted them would change all the time.
 
-/// Joins the error's first line, the line with its cause if there is one, and the store's error code.
+/// Joins the error's first line, the line with its cause, and the object store's error code, where present.
 pub(crate) fn summarise(text: &str) -> String {
     let text = text.find("ERROR: [").map_or(text, |start| &text[start..]);
     let mut lines =
@@ -13,7 +13,7 @@ pub(crate) fn summarise(text: &str) -> String {
     let has_cause =
         |line: &str| ["unable to load", "valid repository", "error(s)"].iter().any(|it| line.contains(it));
     let cause = lines.find(|line| !has_cause(line)).filter(|_| has_cause(first)).map(|line| {
-        // With a wrong key, the rest of the line is wrongly decrypted file content.
+        // These errors suggest a wrong encryption key. The line then quotes garbled file content.
         let is_garbled = ["FormatError", "CryptoError"].iter().any(|kind| line.contains(kind));
         if is_garbled { UNDECRYPTABLE } else { without_code(line.trim_start_matches("repo1: ")) }
     });

@@ -135,7 +135,7 @@ struct RepositoryHealth {
 const UNREADABLE: u32 = 99;
 
 impl InfoOutput {
-    /// Parses the output, which is a list with one entry because one stanza was requested.
+    /// Parses the output: a list with one entry per stanza (pgBackRest's name for a cluster). We request one.
     pub(crate) fn parse(answer: &[u8]) -> Result<Self, serde_json::Error> {
         // With a wrong encryption key, pgBackRest's error message quotes garbage that may be invalid in JSON.
         let text = String::from_utf8_lossy(answer).replace(char::is_control, " ");

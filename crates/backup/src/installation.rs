@@ -31,8 +31,8 @@ impl Installation {
         directory.join(PROGRAM).is_file().then(|| Self(directory.to_owned()))
     }
 
-    /// Runs a pgBackRest server, through which clients with the common name `client` read this machine's
-    /// files. The server ends when the future is dropped. Its key is written to `directory`.
+    /// Runs a pgBackRest server that lets clients read this machine's files if their certificate has the
+    /// common name `client`. Writes its TLS key to `directory`. Dropping the future kills the server.
     ///
     /// # Errors
     /// The files cannot be written, or the program does not start.

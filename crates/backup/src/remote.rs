@@ -38,7 +38,8 @@ impl RemoteIdentity {
         files.into_iter().map(install).collect()
     }
 
-    /// Writes the PEM files, and returns the options of a server that admits the common name `client`.
+    /// Writes the PEM files, and returns the options of a server that admits only clients whose certificate
+    /// has the common name `client`.
     pub(crate) fn server_options(
         &self,
         directory: &Path,
@@ -56,7 +57,8 @@ impl RemoteIdentity {
 }
 
 impl Remote {
-    /// Writes the PEM files, and returns the options of a client. `option` is `repo1-host` or `pg2-host`.
+    /// Writes the PEM files, and returns a client's options. `option` is the prefix of their names:
+    /// `repo1-host` or `pg2-host`.
     pub(crate) fn client_options(&self, directory: &Path, option: &str) -> Result<Options, Error> {
         let mut options = self.identity.install(directory, option)?;
         options.extend([

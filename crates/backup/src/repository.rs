@@ -37,8 +37,8 @@ fn data_option(data: &Path) -> OsString {
     ["--pg1-path=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
-/// How much a backup copies. The order matters: a backup also counts as each later kind, so a full backup
-/// counts as a differential one too.
+/// How much a backup copies. The order of the variants matters: a backup also counts as every kind listed
+/// after its own. For example, a full backup also counts as a differential one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum BackupKind {
     /// All files.
@@ -143,7 +143,7 @@ impl PgBackRest {
     /// # Errors
     /// The store refuses the removal, or this is the last full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
-        // The configuration sets a huge retention, which would keep all WAL. The second option overrides it.
+        // Override the huge retention in the configuration file, which would keep all WAL.
         let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
@@ -199,8 +199,8 @@ impl PgBackRest {
         )
     }
 
-    /// A `restore_command` that aborts the recovery when the repository fails. With the ordinary command,
-    /// PostgreSQL treats any failure as the end of the archive.
+    /// A `restore_command` that exits with 126 when the repository fails, so that PostgreSQL aborts the
+    /// recovery. With the ordinary command, PostgreSQL treats any failure as the end of the archive.
     pub fn strict_restore_command(&self) -> String {
         format!(
             "({}); code=$?; [ $code -le {EXIT_NOT_FOUND} ] || code=126; exit $code",

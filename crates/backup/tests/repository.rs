@@ -1,6 +1,6 @@
 //! Archives, backs up and restores a real PostgreSQL, with a real S3 server over TLS on loopback.
 //!
-//! `cargo xtask test postgres` provides the programs. Without them, the tests are skipped.
+//! `cargo xtask test postgres` provides PostgreSQL, pgBackRest and the S3 server. Tests skip without them.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers may panic, too")]
 
@@ -105,7 +105,7 @@ impl BackupFixture {
         }
     }
 
-    /// pgBackRest for the database in this directory.
+    /// Configures pgBackRest for the data directory named `database`.
     fn configure(&self, database: &str, repository: &RepositoryConfig) -> PgBackRest {
         let server = Server {
             standby: None,
@@ -118,7 +118,7 @@ impl BackupFixture {
         PgBackRest::configure(&self.pgbackrest, &directory, repository, &server).unwrap()
     }
 
-    /// Starts the database in this directory with an `archive_command` that calls pgBackRest.
+    /// Starts PostgreSQL on the data directory named `database`, and has it archive with pgBackRest.
     fn serve_archiving(&self, database: &str) -> PostgresServer {
         let program = std::env::var("MATRIARCH_PGBACKREST").unwrap();
         let configuration = self.path(&format!("{database}.pgbackrest/pgbackrest.conf"));
@@ -184,7 +184,7 @@ fn watch_processes(end: &AtomicBool) -> Vec<String> {
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             let environment = std::fs::read(process.path().join("environ")).unwrap_or_default();
             let environment = String::from_utf8_lossy(&environment).into_owned();
-            // Check only pgBackRest's environment, because the S3 server gets its key in a variable.
+            // Search the environment of pgBackRest processes only: the S3 server gets its key in a variable.
             let shown = if line.contains("pgbackrest") { line.clone() + &environment } else { line };
             if SECRETS.iter().any(|secret| shown.contains(secret)) {
                 found.push(shown);
@@ -339,7 +339,7 @@ async fn each_mistake_names_the_field_to_correct() {
         (RepositoryConfig { passphrase: Secret::new("other"), ..right.clone() }, "encryptionSecret"),
     ] {
         let repository = fixture.configure("one", &wrong);
-        // A leader runs `stanza-create` first, and a restore runs `info` first.
+        // Both must give the advice: a leader begins with `stanza-create`, and a restore with `info`.
         for error in [repository.create_stanza().await.unwrap_err(), repository.info().await.unwrap_err()] {
             let message = error.to_string();
             assert!(message.contains(advice) && !message.contains("Headers"), "{advice}: {message}");

@@ -144,7 +144,7 @@ fn fail_over(options: &FailoverOptions, sidecars: &mut [MeasuredSidecar], leader
                     // The receiver is gone if the measurement has already ended.
                     let _ = sender.send(Instant::now());
                 }
-                // Poll until a leader is named: the winner names none until its write is confirmed.
+                // Stop once a leader is named. The winner reports no name until its write is confirmed.
                 if known > epoch && seen["name"] != "" {
                     return;
                 }

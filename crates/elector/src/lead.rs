@@ -28,7 +28,7 @@ impl Drop for ActiveWork {
     }
 }
 
-/// A term that this process has won. Drop it as soon as the work ends, because it delays the Lease's release.
+/// A term that this process has won. Drop it as soon as the work ends, or the Lease's release is delayed.
 #[derive(Debug)]
 pub struct Lead {
     view: watch::Receiver<ElectionView>,
@@ -51,8 +51,8 @@ impl Lead {
         self.epoch
     }
 
-    /// The deadline by `CLOCK_BOOTTIME` until which this process may act. Each renewal extends it. `None` if
-    /// the term is over.
+    /// The deadline (in `CLOCK_BOOTTIME`) until which this process may act. Each renewal extends it. `None`
+    /// if the term is over.
     pub fn until(&self) -> Option<Instant> {
         match self.view.borrow().leadership {
             Leadership::Leading { until, epoch } if epoch == self.epoch && boottime() < until => Some(until),

@@ -36,13 +36,13 @@ pub enum InvalidSettings {
         "the election's name {0:?} is no name of a Lease: at most 253 lower-case letters, digits, '-' and '.', with a letter or digit at both ends"
     )]
     Election(String),
-    /// The name is empty.
+    /// The candidate's name is empty.
     #[error("the id is empty")]
     NoName,
-    /// The name is too long.
+    /// The candidate's name is too long.
     #[error("the id has {0} bytes; {LONGEST_NAME} are the most")]
     LongName(usize),
-    /// The name has control characters.
+    /// The candidate's name has control characters.
     #[error("the id {0:?} has control characters")]
     UnprintableName(String),
     /// The TTL is out of bounds.

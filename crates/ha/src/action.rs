@@ -1,7 +1,7 @@
 //! The actions that a decision can order: on the record, on the routing of clients, and on the local
 //! PostgreSQL.
 //!
-//! A different part of the agent's driver executes each kind. Each kind has its own type, which is matched
+//! Each of these three groups has its own type and its own part of the agent's driver, which matches it
 //! exhaustively, so a new action does not compile until it is handled. The driver checks an action's
 //! preconditions again just before it acts, and drops the action if they no longer hold.
 
@@ -25,7 +25,7 @@ pub enum Purpose {
     Force,
     /// The recorded leader raises the epoch and remains the leader (I13).
     LeadOn,
-    /// Commits the epoch: removes the older electorates and records `fenceXid` (§4 step 9).
+    /// Commits the epoch: removes the older electorates and sets [`Record::fence_xid`] (§4 step 9).
     CommitEpoch,
     /// Adds an electorate: {old} → {old, new} (§6).
     Widen,
@@ -98,7 +98,7 @@ pub enum StopMode {
 /// An action, grouped by the part of the driver that executes it. The driver runs the actions of a decision
 /// in order and reports the result in the next view.
 ///
-/// Every kind serializes as one object whose field `do` names the action.
+/// Every action serializes as one object whose field `do` names it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Action {
@@ -155,8 +155,8 @@ pub enum RouteAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase", tag = "do")]
 pub enum ServerAction {
-    /// Durably note in the promise that the data is not in the record yet (`Unrecorded`), then run initdb on
-    /// the empty volume.
+    /// Durably mark the promise as `Unrecorded` (the record does not know this data directory yet), then run
+    /// initdb on the empty volume.
     Initialise,
     /// Remove a data directory that initdb created but that never entered the record. The driver checks again
     /// that the promise says `Unrecorded`.
@@ -180,7 +180,7 @@ pub enum ServerAction {
     /// Start as a primary with a closed gate.
     StartPrimary {
         fence: FenceToken,
-        /// Must be in effect before the first commit.
+        /// The value of `synchronous_standby_names`. Must be in effect before the first commit.
         names: Names,
     },
     /// Durably store the leader's epoch, then stream from the leader.
@@ -193,13 +193,13 @@ pub enum ServerAction {
         /// Acknowledge nothing of an epoch below this one.
         below: Epoch,
     },
-    /// Store the won record, close the gate, set the synchronous standby names, write history files that
-    /// force the timeline, promote, and checkpoint (§4 steps 6 and 7).
+    /// Store the record that the swap wrote, close the gate, set `synchronous_standby_names`, write history
+    /// files that make PostgreSQL choose `timeline`, promote, and checkpoint (§4 steps 6 and 7).
     Promote {
         fence: FenceToken,
         /// The timeline that Postgres must choose.
         timeline: Timeline,
-        /// Must be in effect before the first commit.
+        /// The value of `synchronous_standby_names`. Must be in effect before the first commit.
         names: Names,
     },
     /// Set `synchronous_standby_names` and make sure that the value is in effect.

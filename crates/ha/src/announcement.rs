@@ -76,7 +76,7 @@ pub struct Announcement {
     /// The epoch for which the sender is being promoted. Only older agents send it, and no decision uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotes: Option<Epoch>,
-    /// When the promotion last made progress, by the clock of `sent_at`. Only the recorded leader sends it.
+    /// When the sender's promotion last made progress, by its own clock. Only the recorded leader sends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,
     /// The sender has not replayed all of its log, so clients would have to wait if it became the leader.
@@ -85,13 +85,13 @@ pub struct Announcement {
     pub timeline: Option<Timeline>,
     /// The sender has promised to acknowledge nothing of an epoch below this one.
     pub sealed_below: Epoch,
-    /// Present from when the end of the sealed log is known until the sender follows a leader again.
+    /// Set once the sender has sealed and found the end of its log. Cleared when it follows a leader again.
     pub report: Option<SealReport>,
-    /// The epoch whose leader the sender suspects. It seals itself once enough peers agree (pre-vote).
+    /// The epoch whose leader the sender suspects. The sender seals once enough peers agree (pre-vote).
     pub suspects: Option<Epoch>,
     /// The sender is the recorded leader, but its PostgreSQL is down, so the peers may elect without waiting
-    /// for a timeout. It is set only if no older life on this volume can still run. While it is set, the
-    /// sender's seal also counts in elections for the electorates in which the sender is the leader (§2).
+    /// for a timeout. Set only if no older life of the sender can still run on this volume. While it is set,
+    /// an election also counts the sender's seal towards the electorates whose leader is the sender (§2).
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,

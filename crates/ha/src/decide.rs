@@ -89,8 +89,9 @@ pub(crate) fn newest_known(memory: &Memory, view: &View) -> Option<Record> {
     }
 }
 
-/// Returns why this record cannot be trusted: this member has seen a newer write, or the same write with
-/// different content. Either means that the Lease was restored from a backup or edited by hand (§2, K20).
+/// Returns why this record cannot be trusted: this member has seen a newer version (by epoch and generation,
+/// which counts the record's writes), or the same version with different content. Either means that the Lease
+/// was restored from a backup or edited by hand (§2, K20).
 fn tampered(memory: &Memory, record: &Record, newest_known: Option<&Record>) -> Option<String> {
     let known = newest_known?;
     let rules = &memory.rules;
@@ -123,8 +124,8 @@ fn heard_of_newer(memory: &Memory, view: &View, record: &Record) -> Option<Strin
     ))
 }
 
-/// Decides when the record cannot be read or trusted. No member becomes the leader then, a leader continues
-/// as long as its peers confirm it, and a standby keeps following (§2).
+/// Decides what to do while the record cannot be read or trusted. No member becomes the leader then, a leader
+/// continues as long as its peers confirm it, and a standby keeps following (§2).
 fn without_record(
     memory: &mut Memory,
     view: &View,

@@ -103,7 +103,7 @@ pub enum Reason {
     },
     /// A switchover is under way.
     HandingOver,
-    /// The leader raises its epoch after a restart, or because a member is sealed above the epoch (§4).
+    /// The leader raises its epoch after a restart, or because a member is sealed for a later epoch (§4).
     RaisingEpoch {
         to: Epoch,
     },
@@ -135,7 +135,7 @@ pub enum Reason {
     /// The cluster is paused (`spec.paused`), so the operator's request that this member leave is ignored.
     /// Elections go on.
     Paused,
-    /// A human forces this member to lead. It first waits for an election that loses nothing.
+    /// A human forces this member to lead. The member first waits in case a lossless election succeeds.
     ForceWaits {
         /// The epoch that the request names.
         epoch: Epoch,
@@ -196,7 +196,7 @@ pub struct Decision {
     /// For the next announcement: this leader's PostgreSQL is down, so its peers may elect without waiting
     /// for a timeout.
     pub released: bool,
-    /// For the next announcement: other members may rewind to this one. This is true only after its control
-    /// file shows the new timeline (I12).
+    /// For the next announcement: peers may use this member as the source of a rewind. This is true only
+    /// after its control file shows the new timeline (I12).
     pub rewind_source: bool,
 }

@@ -2,10 +2,10 @@
 //! sim --replay FILE` runs `decide` on it again.
 //!
 //! `decide` depends only on the agent's `Memory`, its `View` of the cluster, and the time. The memory starts
-//! empty, except for the time at which a leader's lease began (asynchronous mode). Outside `decide`, it
-//! changes only when the agent wins a swap or writes a record. So the log needs the agent's start, every won
-//! swap, every written record, and every view with its time. A log with a missing line cannot be replayed.
-//! The log holds no secrets, because a view has none.
+//! empty, except that in asynchronous mode the previous agent may pass on when its leader lease began.
+//! Outside `decide`, the memory changes only when the agent wins a swap or writes a record. So the log needs
+//! the agent's start, every won swap, every written record, and every view with its time. A log with a
+//! missing line cannot be replayed. The log holds no secrets, because a view has none.
 
 #[cfg(any(test, feature = "switchable-rules"))]
 mod replay;

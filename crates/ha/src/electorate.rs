@@ -1,9 +1,9 @@
 //! The quorum arithmetic: which standbys must flush a commit, and which must therefore seal themselves before
 //! a promotion (§3, I4).
 //!
-//! An electorate has `N` standbys, of which a commit needs `w`. Any `q = N − w + 1` sealed standbys therefore
-//! include one that has flushed the commit. The leader of an electorate has flushed everything that was
-//! acknowledged in its term. The test `any_flushers_meet_any_sealed_members` checks all small electorates.
+//! A commit must be flushed by `w` of an electorate's `N` standbys, so any `q = N − w + 1` sealed standbys
+//! include one that has it. The electorate's leader has flushed every commit acknowledged in its term, so its
+//! seal alone is enough. The test `any_flushers_meet_any_sealed_members` checks all small electorates.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +43,8 @@ impl Electorate {
         self.satisfied_but_for(0, sealed)
     }
 
-    /// Like `satisfied_by`, but needs `missing` fewer seals. Only tests that break this rule on purpose pass
-    /// more than 0.
+    /// Like `satisfied_by`, but lowers q by `missing`. That is 0 except in tests that break the quorum rule
+    /// on purpose.
     pub(crate) fn satisfied_but_for(&self, missing: usize, sealed: &BTreeSet<MemberId>) -> bool {
         let enough = |q| self.members.intersection(sealed).count() + missing >= q;
         sealed.contains(&self.leader) || self.seals_needed().is_some_and(enough)

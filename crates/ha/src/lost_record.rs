@@ -4,22 +4,22 @@
 //! **Why it is safe.** A member answers only after it has seen for itself that the record is gone, and has
 //! stopped writing it. So the lost record can no longer change, and the answers include every write that a
 //! member can ever learn of. The newest answer is therefore the newest record that any member ever used. A
-//! write that no member knows of had no effect: a winner stores its record before it acts, and the members
-//! that elected it keep their seals. The restored record has the same epoch, so a running primary continues.
+//! write that no member knows of had no effect: an election's winner stores the record on its volume before
+//! it acts, and its voters keep their seals. The epoch stays the same, so a running primary continues.
 //!
 //! **Which members must answer.** Every current member must answer, and so must every member that the newest
-//! record names, because a silent member may have won a newer term. The leader's recorded life (the life that
-//! the record names) may be the only one to know of its last write. So that life must answer, unless a later
-//! life of the same member knows that it has ended.
+//! record names, because a silent member may have won a newer term. The leader's last write may be known only
+//! to its recorded life (the life that the record names). So that life must answer, unless a later life of
+//! the same member knows that the recorded life has ended.
 //!
-//! A former member that still has a volume may stay silent only if no later term can have begun. A term
-//! begins with an election, which needs seals, or when the recorded life of the leader raises the epoch (I3,
-//! I4). So a later term is ruled out if that life answers and no member in the record is sealed for a later
-//! term. In asynchronous mode elections need no seals, so former members must always answer.
+//! A former member whose volume still exists may stay silent only if no later term can have begun. A term
+//! begins with an election, which needs seals, or when the leader's recorded life raises the epoch (I3, I4).
+//! So a later term is ruled out if that life answers and no member in the record is sealed for a later term.
+//! In asynchronous mode elections need no seals, so former members must always answer.
 //!
-//! **How to write it.** An empty Lease must exist before the members are asked, and the restored record must
-//! replace exactly that Lease. A plain create request could take effect late, after the record was restored,
-//! changed and deleted again.
+//! **How to write the record.** An empty Lease must exist before the members are asked, and the restored
+//! record must replace exactly that Lease. A request that simply creates the Lease with the record is unsafe:
+//! it could be delayed until the record has been restored, changed and deleted again.
 //!
 //! Besides the tests below, the simulator covers this code (`scenarios/record-rebuilt*.txt`, mutations
 //! `rebuild-…` and `names-before-keeping`), and so does the fault `record-deleted` on a real Kubernetes.
@@ -36,9 +36,9 @@ use crate::self_report::older_life_may_lead;
 use crate::types::{Boot, Epoch, MemberId, MemberName};
 use crate::view::{RecordView, View};
 
-/// How far the generation, which counts the writes of the record, is advanced if a former member was silent.
-/// The leader may have made one more write that only the silent member has seen. Without the advance, that
-/// member would consider the restored record outdated when it returns, and would announce that to its peers.
+/// Added to the restored record's generation (its count of writes) if a former member was silent. The leader
+/// may have made one more write that only this member has seen. Without the margin, the member would consider
+/// the restored record outdated when it returns, and would announce that to its peers.
 const GENERATION_MARGIN: u64 = 2;
 
 /// A member's answer to the question of what it knows of a lost record.
@@ -51,8 +51,8 @@ pub struct Kept {
     /// The newest record that the member has seen, from its memory or its volume.
     pub record: Option<Record>,
     pub boot: Boot,
-    /// An older life of this member was the leader and may still run. The current life cannot answer for it
-    /// (§2).
+    /// An older life of this member was the leader and may still run. The answering life may not know all
+    /// that the older one wrote (§2).
     pub older_life: bool,
     /// The member's seal. `None` if an older agent answered.
     #[serde(default)]
@@ -159,8 +159,8 @@ fn newest(answers: &BTreeMap<MemberName, Kept>) -> Result<Record, NotRebuilt> {
     Ok(newest.clone())
 }
 
-/// Whether no later term can have begun. An election needs durable seals of members that this record names. A
-/// leader raises its own epoch without seals, but its recorded life knows whether it did.
+/// True if no term after `record`'s can have begun. An election would have left durable seals on members in
+/// `named`. A leader can raise its own epoch without seals, but then its recorded life would know.
 fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<MemberName, Kept>) -> bool {
     let unsealed = |member: &MemberId| {
         let kept = answers.get(&member.name).filter(|kept| kept.member == *member);

@@ -14,7 +14,7 @@ use crate::view::Names;
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     pub(crate) rules: Rules,
-    /// The token of the newest won swap, until it is consumed.
+    /// The fence token of this agent's newest successful swap, until an action consumes it.
     pub(crate) won: Option<FenceToken>,
     /// The newest record that was seen. It is used while the API server does not answer.
     pub(crate) record: Option<Record>,
@@ -35,7 +35,7 @@ pub struct Memory {
     pub(crate) decision_count: u64,
     /// The `decision_count` of the last decision as a leader in asynchronous mode.
     pub(crate) last_leading_decision: u64,
-    /// Since when all announcements of this member say that it leads.
+    /// Since when this member has claimed the lead in every announcement (its status message to peers).
     pub(crate) announces_lead_since: Option<Instant>,
     /// Asynchronous mode: the send time of this leader's last announcement that all peers confirmed.
     pub(crate) granted_at: Option<Instant>,
@@ -45,7 +45,7 @@ pub struct Memory {
     pub(crate) leader_alive_at: Option<Instant>,
     /// The flush position that the leader announced last. A standby's lag is measured against it.
     pub(crate) leader_flushed: Option<(Epoch, Lsn)>,
-    /// The peers' seal reports. A report stays valid if its member dies.
+    /// Each peer's report of its seal and WAL position. A report stays valid if its sender dies.
     pub(crate) reports: BTreeMap<MemberId, Reported>,
     /// Since when this member has had enough seals to replace the leader of this epoch.
     pub(crate) satisfied_since: Option<(Epoch, Instant)>,
@@ -59,13 +59,13 @@ pub struct Memory {
     pub(crate) published: Option<Epoch>,
     /// The `synchronous_standby_names` in effect, and a flush position that was read after they took effect.
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
-    /// The gate was seen open since this start as a primary.
+    /// Whether the gate was seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
     /// The streams of this leader's standbys.
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
     /// When a switchover was first seen or wanted.
     pub(crate) switchover_since: Option<Instant>,
-    /// When the leader of this epoch first reported the end of its log.
+    /// When the leader of this epoch first reported where its WAL ends, after it had stopped.
     pub(crate) ended_since: Option<(Epoch, Instant)>,
     /// When the last switchover failed.
     pub(crate) switchover_failed: Option<Instant>,
@@ -76,7 +76,7 @@ pub struct Memory {
     /// The repair that the data directory needs once PostgreSQL has stopped. It is valid only in the given
     /// epoch, because it depends on the leader's log.
     pub(crate) repair: Option<(Epoch, Repair)>,
-    /// Since when this standby has replayed WAL that its leader's log lacks.
+    /// Since when this standby's replay position has been outside its leader's WAL history.
     pub(crate) diverged_since: Option<Instant>,
     /// Since when the data directory, although intact, is known to be unable to follow its leader.
     pub(crate) cannot_follow_since: Option<Instant>,
@@ -114,7 +114,7 @@ pub(crate) enum Repair {
 pub(crate) struct Reported {
     pub(crate) report: SealReport,
     pub(crate) boot: Boot,
-    /// The epoch that the sender led and released: its PostgreSQL is down, and no older life of it can lead.
+    /// The epoch whose lead the sender gave up: its PostgreSQL is down, and no older life of it can lead.
     pub(crate) released: Option<Epoch>,
     /// An older life of the sender may still lead, so the seal does not count in the electorates of epochs
     /// that the sender led.
@@ -122,9 +122,9 @@ pub(crate) struct Reported {
 }
 
 impl Reported {
-    /// For a report from the recorded leader: whether it counts for the electorates of that leader's term. It
+    /// Whether this report, sent by the record's leader, counts in the electorates of that leader's term. It
     /// must come from the life that the record names, or from a later life that knows that the older ones
-    /// have ended (§2).
+    /// have ended, which `released` shows (§2).
     pub(crate) fn of_recorded_life(&self, record: &Record) -> bool {
         self.released == Some(record.epoch)
             || record.leader.as_ref().is_some_and(|leader| leader.boot == self.boot)
@@ -138,7 +138,7 @@ pub(crate) struct StreamHealth {
     pub(crate) streaming_since: Option<Instant>,
     /// The leader's position at `healthy_at`. The standby must flush up to here to count as healthy again.
     pub(crate) mark: Lsn,
-    /// When the standby was last seen streaming and had flushed up to `mark`.
+    /// When the standby was last healthy: it was streaming and had flushed up to the previous `mark`.
     pub(crate) healthy_at: Instant,
 }
 
@@ -160,8 +160,8 @@ impl Memory {
     /// The driver calls this when a swap of this process is confirmed ([`crate::Swap::won`]), before the next
     /// `decide`. A newer token replaces an older one.
     pub fn won(&mut self, token: FenceToken) {
-        // The driver passes the same token again if the token's action could not begin. That second call must
-        // not extend the lease.
+        // The lease begins when the swap was first sent. The driver passes the same token again if the
+        // token's action could not begin, and that second call must not extend the lease.
         if self.rules.hold(Rule::DeadlineBeforeRequest)
             && self.lease_from.as_ref().is_none_or(|(known, _)| known != token.version())
             && let Some((_, at)) = self.swapped.take()

@@ -47,10 +47,10 @@ pub struct Promise {
     /// The last record that was seen. A winner stores its own record here before it promotes.
     #[serde(default)]
     pub last_record: Option<Record>,
-    /// The life that last won a term with this volume, written before PostgreSQL leaves recovery. `stopped`
-    /// is set once that life has stopped PostgreSQL cleanly and sealed itself. Until then it may still run as
-    /// a primary, so elections do not count a later life's seal for the electorates of this member's terms
-    /// (§2). `None` if the member never led, or if an older agent wrote the promise.
+    /// The life that last won a term with this volume, written before PostgreSQL leaves recovery. Its field
+    /// `stopped` is set once that life has stopped PostgreSQL cleanly and sealed itself. Until then it may
+    /// still run as a primary, so a seal by a later life does not count in the electorates of terms that this
+    /// member led (§2). `None` if the member never led, or if an older agent version wrote the promise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led: Option<LeaderId>,
 }
@@ -75,10 +75,10 @@ impl Promise {
 
     /// Stores `record` if it supersedes the stored one.
     ///
-    /// If the record names the current life (`me` and `boot`), `led` is set to that life, even if it learns
-    /// of its win too late to lead. That is safe, because a winner holds every commit that older lives
-    /// acknowledged, and they can acknowledge no more (§2). If `led` kept naming an older life, this member's
-    /// seal would not count for the new term's electorate, and the next election could be stuck.
+    /// If the record names the current life (`me` and `boot`) as leader, `led` is set to that life, even if
+    /// it learns of its win too late to lead. Forgetting older lives is safe: a winner holds every commit
+    /// that they acknowledged, and they can acknowledge no more (§2). If `led` still named an older life,
+    /// this member's seal would not count in the new term's electorate, and the next election could be stuck.
     pub fn keep(&mut self, record: &Record, me: &MemberId, boot: Boot) {
         if self.last_record.as_ref().is_some_and(|kept| !record.supersedes(kept)) {
             return;

@@ -31,11 +31,11 @@ pub struct LeaderId {
     pub pod_uid: String,
     pub boot: Boot,
     pub incarnation: Incarnation,
-    /// The Kubernetes node. A new life locks the volume, which proves that the older life has ended only if
-    /// both ran on the same node.
+    /// The Kubernetes node. When a new life gets the volume's lock, that proves that the older life has
+    /// ended, but only if both ran on the same node.
     pub node: String,
     /// This life has stopped PostgreSQL cleanly and sealed itself, so a later life that holds the volume's
-    /// lock may lead on any node. This is the last write of a leader that terminates without a successor.
+    /// lock may lead on any node. A leader that terminates without a successor sets this in its last write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
 }
@@ -75,13 +75,13 @@ pub struct HistoryEntry {
 pub struct DataLoss {
     pub epoch: Epoch,
     pub member: MemberId,
-    /// The end of the forced member's log. Commits that were acknowledged beyond it are lost.
+    /// The end of the promoted member's log. Commits that were acknowledged beyond it are lost.
     pub kept: Position,
     /// The previous leader, whose copy counts as diverged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<MemberName>,
-    /// How many bytes the longest known copy extended beyond `kept`, a lower bound of the loss. `None` if no
-    /// other copy's position was known in that term.
+    /// A lower bound of the loss: how many bytes the longest known log extended beyond `kept`. `None` if no
+    /// other member's position was known in the previous term.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_bytes: Option<u64>,
 }
@@ -98,8 +98,8 @@ pub struct Record {
     /// PostgreSQL's system identifier, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_identifier: Option<u64>,
-    /// Counts the writes of this record, so that members notice when an old copy is restored: they have seen
-    /// a higher number. 0 if an older agent, which does not count, wrote the record.
+    /// Counts the writes of this record. A member that has seen a higher number can tell that an old record
+    /// was restored. 0 if the record was written by an older agent version that does not count writes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
     /// The current term; 0 before the first.
@@ -111,7 +111,7 @@ pub struct Record {
     /// Where `timeline` forked from its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork_lsn: Option<Lsn>,
-    /// Oldest first. An election must satisfy all of them, a commit only the one in effect (§6).
+    /// Oldest first. An election needs a quorum in each of them, a commit only in the one in effect (§6).
     pub electorates: Vec<Electorate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
@@ -125,8 +125,8 @@ pub struct Record {
     /// The total number of terms, including those dropped from `history`.
     #[serde(default)]
     pub history_count: u64,
-    /// In asynchronous mode, the leader's authority is a lease that lasts this many milliseconds from each
-    /// renewal. `None` in quorum mode.
+    /// In asynchronous mode, the leader holds a lease: the right to lead for this many milliseconds after
+    /// each renewal. `None` in quorum mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_millis: Option<u64>,
     /// In asynchronous mode, how far the leader had written when it last renewed its lease. The lag of a

@@ -20,14 +20,14 @@ pub enum Rule {
     EnoughSeals,
     /// A candidate counts only members whose position is not above its own (I5).
     MaximumPosition,
-    /// Only seals above the record's epoch count (§4 step 4).
+    /// A seal counts only if it excludes the record's current epoch too (§4 step 4).
     FreshSeals,
-    /// A member seals itself only when enough peers suspect the leader, too (pre-vote, §4 step 2).
+    /// A member seals itself only when enough peers also think the leader failed (pre-vote, §4 step 2).
     PreVote,
     /// The gate opens only after w members have flushed the new primary's first WAL record (I13).
     GateAfterQuorum,
-    /// The gate opens only after the new primary's next transaction id was read for the record's `fence_xid`
-    /// (I13).
+    /// The gate opens only after the agent has read the new primary's next transaction id. Writing that id to
+    /// the record's `fence_xid` is called *committing the epoch* (I13).
     GateAfterFenceXid,
     /// Older electorates stay until the epoch is committed, which needs a quorum in the new electorate (I8).
     KeepElectorates,
@@ -47,14 +47,14 @@ pub enum Rule {
     StartAsStandby,
     /// Only streaming members are added to an electorate (§6).
     AddOnlyStreaming,
-    /// A restarted leader leads on without an election only if it holds the volume's lock, and its recorded
-    /// life ran on the same node or stopped cleanly (§2).
+    /// A restarted leader keeps leading without an election only if it holds the volume's lock, and the life
+    /// that the record names ran on the same node or stopped cleanly (§2).
     LeadOnNeedsLock,
-    /// A former leader's seal counts for its own terms only if none of its older lives can still lead (§2).
+    /// A member's seal counts for the epochs that it led only if none of its older lives can still lead (§2).
     DoubtOlderLives,
     /// The epoch is committed only when w members have flushed the first WAL record of that epoch (I8).
     CommitOwnEpoch,
-    /// A deadline counts from before the request was sent (§5).
+    /// The leader's lease runs from before its swap was sent, not from the response (§5).
     DeadlineBeforeRequest,
     /// A record of an older epoch than one seen before is rejected (§2).
     NewestRecord,
@@ -67,8 +67,8 @@ pub enum Rule {
     InitialiseOnlyUninitialised,
     /// A fence token is void once its member has sealed itself against that epoch (§2, I2).
     SealBindsToken,
-    /// A winner that sees its swap in a watch waits for the fence token instead of sealing itself
-    /// (§4 step 5).
+    /// An election's winner that sees its swap in a watch before the response arrives waits for the fence
+    /// token instead of sealing itself (§4 step 5).
     WaitForProof,
     /// A leader starts as a primary once per term. The token of a later swap in that term is void (§4).
     StartOnce,
@@ -93,7 +93,7 @@ pub enum Rule {
     ForceCounts,
 
     // The rules of the generic Lease election:
-    /// The deadline counts from before the request, not from its answer.
+    /// The holder's deadline (when it must stop leading) counts from before its request, not from the answer.
     FromRequest,
     /// The holder stops at its deadline, without waiting to hear of another holder.
     OwnDeadline,
@@ -113,7 +113,7 @@ pub enum Rule {
     StopBeforeRelease,
     /// A new holder raises the epoch above the record's.
     EpochGrows,
-    /// A new Lease's epochs begin above its `resourceVersion`, and so above those of every deleted one.
+    /// A new Lease's epochs begin above its `resourceVersion`, and so above any deleted Lease's epochs.
     EpochFromVersion,
     /// A holder that missed its deadline needs a new epoch to lead again, even if nobody else has led.
     NewTermNewEpoch,

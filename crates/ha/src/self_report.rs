@@ -1,5 +1,5 @@
 //! Builds a member's announcement, the status message that it sends to its peers, from its `View`. The
-//! announcement includes the seal report: the member's seal and the end of its log.
+//! announcement includes the seal report: the member's seal and the end of its WAL.
 
 use crate::announcement::{Announcement, Condition, Echo, SealReport};
 use crate::decision::Decision;
@@ -7,7 +7,7 @@ use crate::promise::Bootstrap;
 use crate::types::{Epoch, Instant};
 use crate::view::{Gate, Postgres, RecordView, View};
 
-/// The report of this member's seal. None unless it is sealed and the end of its log is known (I2).
+/// The report of this member's seal. `None` unless the member is sealed and the end of its WAL is known (I2).
 pub fn seal_report(view: &View) -> Option<SealReport> {
     let promise = &view.promise;
     if promise.sealed_below == Epoch(0) || promise.rewinding || promise.bootstrap != Bootstrap::Member {

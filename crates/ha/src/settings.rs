@@ -47,11 +47,11 @@ pub struct Settings {
     /// How many standbys must flush a commit, at least 1.
     pub acks: u32,
     pub when_short: WhenShort,
-    /// Asynchronous mode: a standby that is further behind is no candidate.
+    /// Asynchronous mode: a standby that lags by more than this many bytes is not a candidate for promotion.
     pub max_lag_bytes: u64,
     /// How long the leader may be silent before a standby suspects it.
     pub detection: Duration,
-    /// How long a leader runs before it stops itself, if it can neither read the record nor get confirmations
+    /// A leader stops itself after this long without being able to read the record or to get confirmations
     /// from its peers.
     pub fence: Duration,
     /// How long a standby may fail to keep up before it is removed from the electorate.

@@ -32,7 +32,7 @@ pub enum RecordView {
         /// The version that a compare-and-swap on this snapshot must name.
         version: Version,
         lease_uid: String,
-        /// When the newest read of this version was sent. A watch does not count.
+        /// When the agent sent the latest read request that returned this version. Watch events do not count.
         confirmed_at: Instant,
         /// When this agent first saw this version.
         changed_at: Instant,
@@ -86,8 +86,8 @@ pub struct Standby {
     #[serde(default)]
     pub gate: Gate,
     /// The server accepts connections. A standby may reject them while a transaction with many savepoints is
-    /// open (P29). Its state then comes from its files and processes, and it follows, seals itself and is
-    /// promoted like any other.
+    /// open (P29). The agent then reads the standby's state from files and processes, and the standby still
+    /// follows, seals itself and is promoted like any other.
     #[serde(default = "answers")]
     pub answers: bool,
 }
@@ -154,8 +154,8 @@ pub struct Primary {
     pub names: Names,
     /// The primary's own flush position.
     pub flushed: Lsn,
-    /// A position at or after the first record of this start as a primary: enough standbys must flush it
-    /// before the gate opens (I13).
+    /// A position at or after the first WAL record written since the server became primary. Enough standbys
+    /// must flush it before the gate opens (I13).
     pub first_record: Lsn,
     /// The first transaction id that no earlier term used (§4 step 8). `None` until read after this start.
     pub fence_xid: Option<u64>,
@@ -197,9 +197,8 @@ pub struct Peer {
     pub announcement: Announcement,
     /// When the announcement, the message in which the peer regularly reports its state, arrived.
     pub heard_at: Instant,
-    /// A peer echoes the `sent_at` of the announcements that it receives. This is the newest echo of one that
-    /// we sent in this boot. The peer heard us after that instant, so deadlines can safely count from it
-    /// (§5).
+    /// The newest `sent_at` of our own announcements in this boot that the peer has echoed back. The peer
+    /// heard us after that instant, so deadlines can safely count from it (§5).
     pub confirmed_at: Option<Instant>,
     /// Since the last announcement, the connections to the peer were reset and a new one was refused.
     pub refused: bool,
@@ -247,7 +246,7 @@ pub struct View {
     /// When that promotion last made progress. A promotion may have a lot of WAL to replay.
     #[serde(default)]
     pub promotion_moved_at: Option<Instant>,
-    /// Where the WAL files of a rewound directory end, while it neither accepts connections nor streams.
+    /// The end of the WAL in a rewound directory, while its server neither accepts connections nor streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound_wal_end: Option<Lsn>,
 }

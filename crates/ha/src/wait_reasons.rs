@@ -1,7 +1,7 @@
 //! The conditions that a member can wait for, one for each branch of `decide` that waits.
 //!
-//! The texts appear in the log and in `/status`, and tests compare them. They are an enum instead of free
-//! text, so that every case is listed here.
+//! Each condition has a fixed text, which appears in the log and in `/status`, and which tests compare. The
+//! conditions are an enum instead of strings, so that every case is listed here.
 
 use serde::{Deserialize, Serialize};
 

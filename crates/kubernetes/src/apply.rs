@@ -1,7 +1,7 @@
 //! Typed server-side apply, for fields that have a single writer.
 //!
-//! Apply only objects that were *built* locally. Applying one that was read from the API server would make
-//! the writer own its defaults, status and managedFields too. A field that is left at `None` is not owned.
+//! Apply only objects that were *built* locally. A writer that applied one read from the API server would
+//! also own that object's defaults, status and managedFields. A field that is left at `None` is not owned.
 
 use crate::call::{CallError, Calls, Object, namespace_and_name};
 use kube::api::{Patch, PatchParams, PostParams};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::adaptive_timeout::AdaptiveTimeout;
 
-/// What an error proves about the object.
+/// What the error of a call proves about the Kubernetes object that was read or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
     /// The object has another version, or a field has another owner. The cause may be an earlier request of

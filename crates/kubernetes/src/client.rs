@@ -113,8 +113,8 @@ impl Clients {
         credential_refresh::refreshing_clients(self, renew, observer)
     }
 
-    /// As [`Clients::with_observer`], for clients of [`Clients::from_kubeconfig`]: reads that file again
-    /// after a 401.
+    /// Like [`Clients::with_observer`], but for clients built by [`Clients::from_kubeconfig`]. After a 401,
+    /// they read the kubeconfig `file` again.
     #[must_use]
     pub fn with_kubeconfig_observer(
         self,

@@ -32,8 +32,8 @@ impl WantedCondition {
     }
 }
 
-/// Returns the wanted conditions, sorted by type. Each keeps the time of the current condition if the status
-/// is the same; otherwise it gets `now`.
+/// Returns the wanted conditions, sorted by type. Each keeps the `lastTransitionTime` of the condition in
+/// `current` with the same type and status. If there is none, it gets `now`.
 pub fn merge(
     current: &[Condition],
     wanted: Vec<WantedCondition>,

@@ -1,8 +1,8 @@
 //! Writes the EndpointSlices of `pgwrite` and `pgread`. These Services have no selector, so the slices alone
 //! decide where connections go (K1–K4).
 //!
-//! Only the leader adds endpoints. A slice stores the epoch of its writer, and a leader replaces it by
-//! compare-and-swap only if that epoch is not higher than its own. So it never overwrites a slice of a later
+//! Only the leader adds endpoints. A slice stores the epoch of its writer. A leader replaces the slice by
+//! compare-and-swap, only if the stored epoch is at most its own. So it never overwrites a slice of a later
 //! leader (S5, `tests::an_older_leader_never_writes`). The operator creates missing slices without endpoints,
 //! and removes the endpoints of pods that no longer exist.
 
@@ -221,8 +221,8 @@ impl Slices {
         self.write(route, family, wanted, epoch, false, None).await
     }
 
-    /// Removes all endpoints but keeps the epoch. The operator calls this when the pod is gone or has another
-    /// address (K3). Returns false and writes nothing if the slice has changed since `seen` was read.
+    /// Removes all endpoints but keeps the epoch. The operator calls this when an endpoint's pod is gone or
+    /// has another address (K3). Returns false and writes nothing if the slice changed after `seen` was read.
     pub async fn empty(
         &self,
         route: &SliceRoute,

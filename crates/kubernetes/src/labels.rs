@@ -1,4 +1,4 @@
-//! Sets labels of pods, mainly `role`. They are informational and never decide where a Service routes (K18).
+//! Sets pod labels, mainly `role`. The labels only inform, and never decide where a Service routes (K18).
 
 use crate::{
     apply::FieldManager,

@@ -2,13 +2,13 @@
 //!
 //! [`Election`] sends the requests that the state machine asks for, each with a timeout. It feeds the answers
 //! and a watch of the Lease back into the state machine, and publishes who leads and until when (by
-//! `CLOCK_BOOTTIME`). The deadline counts from the start of the last successful request, and a process is
-//! never `Leading` after its deadline. The Lease is released only after the program has ended its work as the
-//! leader (`tests::the_lease_is_released_only_after_the_work_ended`).
+//! `CLOCK_BOOTTIME`). That deadline counts from when the last successful write was sent, and a process is
+//! never `Leading` after it. The Lease is released only after the program has ended its work as the leader
+//! (`tests::the_lease_is_released_only_after_the_work_ended`).
 //!
 //! Candidates wait for one TTL before they acquire a Lease that is missing or was never held, because the
 //! holder of a deleted Lease may still be acting. If the Lease is created beforehand, without a holder, the
-//! candidates do not need the right `create`.
+//! candidates do not need the RBAC permission `create`.
 
 mod lease;
 
@@ -151,8 +151,8 @@ pub struct Election {
 
 impl Election {
     /// Creates a candidate for the Lease `name`. The candidate's identity must be unique to this start of the
-    /// process. `watches` must have no read timeout ([`crate::client::Clients::watches`]). The timeout of
-    /// calls is derived from the TTL.
+    /// process. The client `watches` must have no read timeout ([`crate::client::Clients::watches`]).
+    /// Requests through `calls` get a timeout derived from the TTL.
     pub fn new(
         calls: &Calls,
         watches: Client,
@@ -176,8 +176,8 @@ impl Election {
         }
     }
 
-    /// Runs the election until `stop` completes, and publishes every change. Then waits until the owner's
-    /// work has ended or the deadline has passed, and releases the Lease.
+    /// Runs the election until `stop` completes, and publishes every change. Then waits until
+    /// `channels.active_work` is 0 or the leader's deadline has passed, and releases the Lease.
     pub async fn run(mut self, mut channels: ElectionChannels, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         let mut watch_state = self.watch.subscribe();
@@ -346,8 +346,8 @@ impl Election {
                 ("create", self.create(&lease).await)
             }
             Request::Replace { on, content } => {
-                // `self.lease` may have another version than `on`. Then answer `Lost` without a request,
-                // which makes the state machine read the Lease again.
+                // The update is built from `self.lease`, which must have the version `on`. Otherwise send
+                // nothing and answer `Lost`, which makes the state machine read the Lease again.
                 let known = self.lease.as_ref().filter(|lease| lease::version(lease) == *on);
                 let built =
                     known.map(|known| lease::build_lease(Some(known), &self.namespace, &self.name, content));

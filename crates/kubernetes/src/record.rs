@@ -139,7 +139,7 @@ pub enum Swapped {
 pub enum Created {
     /// The record was written.
     Made(RecordSnapshot),
-    /// A Lease already existed, with this content.
+    /// Another Lease already existed. Contains the result of reading it.
     Existed(RecordRead),
 }
 
@@ -156,7 +156,7 @@ pub enum Tampering {
     /// The Lease was deleted and created again with the old annotation.
     #[error("the Lease has UID {lease:?} where the record says {record:?}")]
     OtherLease { lease: String, record: String },
-    /// The object does not come from an API server.
+    /// The Lease lacks a metadata field that the API server always sets.
     #[error("the Lease has no {0}")]
     NoMetadata(&'static str),
 }
@@ -184,8 +184,8 @@ impl RecordStore {
         }
     }
 
-    /// Creates the record of a cluster without data, if there is no Lease. **Only the operator may call
-    /// this.** If agents could, they would initialize an empty database after the record was deleted.
+    /// Creates the record of a cluster that has no data yet, unless the Lease exists. **Only the operator may
+    /// call this.** If agents could, they would initialize an empty database after the record was deleted.
     pub async fn create_uninitialised(
         &self,
         cluster_uid: &str,

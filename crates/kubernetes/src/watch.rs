@@ -3,8 +3,8 @@
 //!
 //! A Role with `resourceNames` allows a watch only with `fieldSelector metadata.name=…`, so a member needs
 //! one watch for each object. A watch is silent both when nothing changes and when the network is down. To
-//! tell the two apart, the client asks the API server to end each watch after `period`, and reports a longer
-//! silence as a problem.
+//! tell the two apart, the client asks the API server to end each watch after a fixed period, and reports a
+//! longer silence as a problem.
 //!
 //! Only a complete list or a deletion event makes an object `Missing`, never an error or the end of a watch.
 

@@ -18,8 +18,8 @@ fn records() {
         let lease: Lease = read(&sample);
         match RecordRead::of(lease.clone()) {
             RecordRead::Known(snapshot) => {
-                // The Lease's spec repeats parts of the record. If they differ, agents treat the record as
-                // tampered with.
+                // Agents treat a record as tampered with if the Lease's spec does not match it. So this
+                // version must derive the same spec from the record as the release did.
                 let spec = build_lease(lease.metadata, snapshot.record()).unwrap().spec.unwrap();
                 let released = lease.spec.unwrap();
                 assert_eq!(spec.holder_identity, released.holder_identity, "{}", sample.display());

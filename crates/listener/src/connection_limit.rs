@@ -75,7 +75,7 @@ impl ConnectionSlot {
     pub async fn evicted(&self) {
         loop {
             self.evicted.notified().await;
-            // The notification may come from a limit that the connection has left since.
+            // Ignore an eviction by an earlier limit if `move_to` has since moved the connection.
             if !lock(&self.entry).is_counted() {
                 return;
             }

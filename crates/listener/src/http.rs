@@ -25,8 +25,8 @@ use crate::{ConnectionLimit, ConnectionSlot, accept};
 /// exceeds one minute, because most monitoring systems reuse their connection once a minute.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Serves forever. At most `limit` connections are idle, and at most `limit` have a request in progress. The
-/// two kinds do not evict each other. Handlers can extract [`ConnectInfo`].
+/// Serves forever. At most `limit` connections are idle, and at most `limit` have a request in progress. One
+/// more evicts the oldest connection of its own kind. Handlers can extract [`ConnectInfo`].
 pub async fn serve(listener: TcpListener, router: Router, limit: usize) -> Infallible {
     let limits = Limits { idle: ConnectionLimit::new(limit), busy: ConnectionLimit::new(limit) };
     loop {

@@ -1,4 +1,4 @@
-//! Listeners that idle connections cannot exhaust.
+//! Listeners that keep serving however many idle connections are opened.
 //!
 //! Any pod of a Kubernetes cluster may connect to any other, and the kubelet restarts a container whose probe
 //! waits behind idle connections. So a listener here always accepts, and closes its oldest connection when it

@@ -3,8 +3,8 @@
 //!
 //! Roles, Secrets and Services are written before the pods that need them, and the StatefulSet comes last.
 //! The record (on the Lease) must exist before the first volume, because volumes without a record look as if
-//! the record was lost. `write_objects` destructures without `..`, so that the compiler reports an object
-//! that is never written.
+//! the record was lost. `write_objects` destructures the desired state without `..`, so that the compiler
+//! reports an object that is never written.
 
 use std::collections::BTreeSet;
 
@@ -305,7 +305,7 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
 }
 
 /// Deletes the Services that the spec no longer names, and their EndpointSlices, which no agent updates. If
-/// the spec no longer has a volume repository, its server is deleted, too, but its claim is kept.
+/// one is the Service of the backup repository, that server's StatefulSet is deleted, too, but not its claim.
 async fn delete_renamed_services(
     calls: &Calls,
     cluster: &ValidatedCluster,

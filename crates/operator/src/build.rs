@@ -63,8 +63,8 @@ pub struct DesiredMembers {
 }
 
 impl DesiredCluster {
-    /// If the new pod template is refused, falls back to the last one with which all members were ready, if
-    /// there is one.
+    /// The desired members. If the API server refused the new pod template, they use the last template with
+    /// which all members were ready, if there is one.
     pub fn members(&self, is_template_refused: bool) -> &DesiredMembers {
         let last_good = self.members_with_last_good_template.as_ref().filter(|_| is_template_refused);
         last_good.unwrap_or(&self.members)
@@ -107,7 +107,7 @@ fn build_members(
         halted,
         stateful_set,
         templates: config_map::templates(cluster, memory.to_data()),
-        // The IP families are known only after the Services exist, so `apply` adds them.
+        // Pass no IP families: they are known only after the Services exist, so the `apply` step adds them.
         settings: config_map::member_settings(cluster, &plan.instructions, &[]),
         plan,
     }

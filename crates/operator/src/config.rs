@@ -71,8 +71,8 @@ pub struct Platform {
     /// The DNS domain of Services, for the names in certificates. Defaults to the domain in /etc/resolv.conf.
     #[arg(long, env = "MATRIARCH_CLUSTER_DOMAIN")]
     pub cluster_domain: Option<String>,
-    /// Let OpenShift assign the user IDs of new clusters, and give members the right that it requires for
-    /// writing EndpointSlices.
+    /// Let OpenShift assign the user IDs of new clusters, and give members the extra permission that
+    /// OpenShift requires for writing EndpointSlices.
     #[arg(long, env = "MATRIARCH_OPENSHIFT")]
     pub openshift: bool,
 }

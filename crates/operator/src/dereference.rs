@@ -53,8 +53,8 @@ impl ObservedCluster {
     }
 }
 
-/// Reads the objects of a cluster. The pod template that is stored for rollbacks is ignored if it gives more
-/// access to the node than the running members have, unless `allow_host_access` is set.
+/// Reads the objects of a cluster. Unless `allow_host_access` is set, ignores the pod template stored for
+/// rollbacks if it grants more access to the node than the running members have, because it may be forged.
 pub async fn dereference(
     calls: &Calls,
     cluster: &PostgresCluster,

@@ -21,7 +21,7 @@ pub struct HttpState {
     pub metrics: Arc<telemetry::metrics::MetricsRegistry>,
 }
 
-/// The limit applies separately to idle connections and to connections with a request in progress.
+/// At most this many connections may be idle, and as many again may have a request in progress.
 const CONNECTION_LIMIT: usize = 64;
 
 /// Serves until the process ends.

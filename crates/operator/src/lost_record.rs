@@ -23,7 +23,7 @@ use wire::{AskError, MemberClient, Question};
 
 use crate::{build::secrets::text, dereference::objects::ObservedObjects, ownership::is_owned_by};
 
-/// Pause before all members are asked again.
+/// How long the operator waits before it asks all members again.
 pub const RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub enum NoCopyReason {
     NoPod,
     #[error(transparent)]
     Unanswered(#[from] AskError),
-    /// The member still sees the record, is writing to it, or does not know.
+    /// The member still sees the record, is writing to it, or cannot tell whether it is gone.
     #[error("does not say that the record is gone")]
     NoCopy,
     #[error("has an address at which another member answers")]
@@ -81,8 +81,8 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
         return None;
     }
     let name = cluster.name_any();
-    // Claims are matched by name. A leftover claim of another cluster is safe, because it only adds one more
-    // member that must answer.
+    // Volume claims are matched by name, not by owner. A leftover claim of another cluster is safe, because
+    // it only adds one more member that must answer.
     let member = |claim: &str| {
         let pod = claim.strip_prefix(names::DATA_CLAIM)?.strip_prefix('-')?;
         names::ordinal(&name, pod).map(|_| MemberName(pod.to_owned()))

@@ -1,9 +1,9 @@
 //! Keeps clusters from delaying the deletion of their namespace.
 //!
-//! Kubernetes begins to empty a namespace five seconds after its deletion. If member pods still exist then,
-//! Kubernetes may wait for half of their grace period (15 minutes) before it checks again. It also deletes
-//! the Role of a namespaced operator, which leaves the operator unable to remove its finalizers. So the
-//! operator removes both pods and finalizers within those five seconds.
+//! Kubernetes begins to empty a namespace five seconds after the request to delete it. If member pods still
+//! exist then, it may wait 15 minutes, half their grace period, before it checks again. Emptying also deletes
+//! the Role of a namespaced operator, which then cannot remove its finalizers. So the operator removes both
+//! pods and finalizers within those five seconds.
 
 use std::time::Duration;
 
@@ -67,8 +67,8 @@ async fn release_if_terminating(calls: &Calls, namespace: &str) {
 }
 
 async fn remove_finalizers(calls: &Calls, namespace: &str) -> Result<(), CallError> {
-    // Keep the finalizer if the resource's cluster is in another namespace. That cluster survives, and must
-    // still drop the role or database.
+    // A PostgresRole or PostgresDatabase keeps its finalizer if its cluster is in another namespace. That
+    // cluster survives, and must still drop the role or database.
     let is_here = |cluster: &ClusterReference| cluster.namespace.as_ref().is_none_or(|its| its == namespace);
     remove_finalizer(calls, namespace, FINALIZER, |_: &PostgresCluster| true).await?;
     remove_finalizer(calls, namespace, labels::DROP, |it: &PostgresRole| is_here(&it.spec.cluster)).await?;

@@ -179,7 +179,7 @@ async fn stop_signal() -> &'static str {
 }
 
 /// Logs errors of the watches and the queue. `handle_error` has already logged failed reconciliations.
-/// `ObjectNotFound` is normal: retained objects still trigger the controller after their cluster is gone.
+/// `ObjectNotFound` is normal: objects that outlive their deleted cluster still trigger its reconciliation.
 fn log_failed_watch<T, R, Q>(result: Result<T, ControllerError<R, Q>>)
 where
     R: std::error::Error + 'static,

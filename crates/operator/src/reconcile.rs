@@ -32,9 +32,8 @@ pub use error::Error;
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The requeue interval during a change, whose next step may depend on time alone, such as a pod's age.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The requeue interval while the cluster depends on objects that are not watched: an admission policy that
-/// refused an object, the user's certificate, or objects named by a pod template that failed and was rolled
-/// back.
+/// The requeue interval while the cluster depends on something that is not watched: an admission policy that
+/// refused a write, the user's certificate, or the objects that a failed, rolled-back pod template refers to.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(60);
 /// The requeue interval of a settled cluster, to renew certificates and catch changes that watches missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);

@@ -1,5 +1,5 @@
 //! Writes additional keys into the ConfigMap with the members' settings. The controllers for backups and for
-//! databases each own one key. The cluster's server-side apply of that ConfigMap leaves these keys alone.
+//! databases each own one key. The cluster controller's server-side apply leaves these keys alone.
 
 use std::collections::BTreeMap;
 

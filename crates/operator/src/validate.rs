@@ -55,8 +55,8 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     Validation { image: image.unwrap_or_default(), cluster }
 }
 
-/// Before the cluster has data, refuses a storage class that differs from that of an existing volume, because
-/// existing volumes cannot change their class.
+/// While the cluster has no data yet, refuses the spec's storage class if a bound claim has another one,
+/// because a volume cannot change its class.
 fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     let Some(wanted) = &observed.cluster.spec.storage.storage_class else { return Ok(()) };
     if !observed.facts.uninitialised {
@@ -69,8 +69,8 @@ fn check_storage_class(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
     other.map_or(Ok(()), Err)
 }
 
-/// Validates the spec. If the only fault is a pod template with access to the node, a running cluster keeps
-/// its last good template, so that the operator can still manage certificates, size and other settings.
+/// Validates the spec. If its only error is that the pod template gives access to the node, a running cluster
+/// is accepted with its last good template, so that certificates, size and other settings stay managed.
 fn validate_or_keep_template(
     observed: &ObservedCluster,
     defaults: &Defaults,
@@ -91,8 +91,8 @@ fn validate_or_keep_template(
     }
 }
 
-/// Accepts a spec, or refuses it with everything that is wrong. `identity` is the UID that identifies the
-/// cluster's data, if there is any.
+/// Accepts a spec, or refuses it and lists all its errors. `identity` is the UID that identifies the
+/// cluster's data, or `None` if there is no data.
 pub fn validate_spec(
     cluster: &PostgresCluster,
     identity: Option<&str>,

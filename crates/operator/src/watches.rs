@@ -1,7 +1,7 @@
 //! The watches that trigger reconciliations: on PostgresClusters, and on the metadata of their objects.
 //!
-//! Objects are matched to their cluster by the label `matriarch.dev/cluster`, because those that are kept
-//! after a cluster's deletion have no owner reference (K15). The Lease is renewed every few seconds, so it
+//! Objects are matched to their cluster by the label `matriarch.dev/cluster`, because objects that must
+//! outlive their cluster have no owner reference (K15). The Lease is renewed every few seconds, so it
 //! causes a reconciliation only when the record in its annotation changes or when it is deleted.
 
 use std::{
@@ -60,7 +60,7 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
     let root = root.watches(
         scoped::<PartialObjectMeta<NetworkPolicy>>(client, namespace),
         watcher::Config::default(),
-        // Watch all policies: if a user's policy selects members, the operator deletes its own policy.
+        // No label filter: the operator deletes its own policy if a user's policy selects the cluster's pods.
         move |policy: PartialObjectMeta<NetworkPolicy>| {
             let clusters = clusters.state().into_iter();
             let near = clusters.filter(|cluster| cluster.namespace() == policy.namespace());
@@ -75,8 +75,8 @@ pub fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<
             relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
             lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
             let now = hasher.finish();
-            // Skip mere renewals, which change `managedFields` but not the result of `relevant_record`. An
-            // event that changes neither of the two is a deletion or a relist, and must trigger a
+            // Skip mere renewals: they change `managedFields` (hashed in `written`) but not the hash `now`.
+            // An event that changes neither hash is a deletion or a relist, and must trigger a
             // reconciliation.
             let mut hasher = DefaultHasher::new();
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);

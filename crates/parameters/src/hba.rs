@@ -19,7 +19,7 @@ pub const KINDS: [&str; 5] = ["host", "hostssl", "hostnossl", "hostgssenc", "hos
 pub enum Refused {
     /// The line has a line break, NUL or another control character except tab.
     Control,
-    /// A backslash at the end continues on the next line.
+    /// The line ends with a backslash, which would join it with the next line.
     Continued,
     /// `@name` would read another file on the server.
     File,
@@ -79,8 +79,8 @@ pub fn check(line: &str) -> Result<(), Refused> {
 /// Methods that reject the superuser, or require its password or a certificate from the cluster's authority.
 const STRICT_METHODS: [&str; 5] = ["scram-sha-256", "md5", "password", "cert", "reject"];
 
-/// Returns a line to insert before `line`, which requires a password when `superuser` connects from the same
-/// addresses. Returns `None` if `line` is already strict enough, or cannot match the superuser.
+/// Returns a line to insert before `line`. The new line requires a password when `superuser` connects from
+/// the same addresses. Returns `None` if `line` is already strict enough, or cannot match the superuser.
 pub fn with_password(line: &str, superuser: &str) -> Option<String> {
     let HbaFields { selectors, method, options } = parts(line)?;
     if !selectors.get(ROLES)?.iter().any(|role| role.may_match(superuser)) {
@@ -140,14 +140,14 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// Whether this word may match the role. Groups and patterns always may: only the server resolves them.
+    /// Whether this word may match `role`. True for any `+group` or `/regex`: only the server resolves them.
     fn may_match(&self, role: &str) -> bool {
         self.text == role
             || self.text.starts_with('/')
             || !self.quoted && (self.text == "all" || self.text.starts_with('+'))
     }
 
-    /// Whether this word is an IP mask rather than a method. Every method name has other characters.
+    /// Whether this word is an IP mask rather than a method. No method name has only characters of a mask.
     fn is_mask(&self) -> bool {
         self.text.chars().all(|c| c.is_ascii_hexdigit() || ".:xX%".contains(c))
     }

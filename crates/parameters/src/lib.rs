@@ -108,8 +108,8 @@ pub const OWNED: &[&str] = &[
 /// The operator also owns every parameter with one of these prefixes. The CRD's validation rules do not check
 /// prefixes, because iterating over all parameters would exceed the API server's cost limit (K23).
 ///
-/// Two prefixes are for PostgreSQL 19: `hosts_file` selects certificates by host, and
-/// `wal_sender_shutdown_timeout` would let a clean stop end before the standbys have all WAL (P23).
+/// Two prefixes are for PostgreSQL 19. `hosts_file` selects certificates by host. `wal_sender_` covers
+/// `wal_sender_shutdown_timeout`, which would let a clean stop end before the standbys have all WAL (P23).
 pub const OWNED_PREFIXES: &[&str] = &[
     "debug_",
     "hosts_file",

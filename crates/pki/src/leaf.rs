@@ -8,15 +8,15 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose};
 use std::fmt;
 
-/// A leaf certificate is renewed after two thirds of its lifetime, which leaves a month to notice a failure.
+/// A leaf certificate is renewed after two thirds of this, which leaves a month to notice a failed renewal.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 90);
 
 /// The extended key usage that only peer certificates have. OIDs under 2.25 need no registration. This OID
 /// must never change, because members of two versions connect to each other during an upgrade.
 pub const PEER_USAGE: [u64; 3] = [2, 25, 4_712_036_839_105_528_871];
 
-/// The operator stores a digest of this type's `Debug` output, so renaming a variant or field would make it
-/// reissue every certificate.
+/// The kind and names of a certificate to issue. The operator stores a digest of this type's `Debug` output,
+/// so renaming a variant or field would make it reissue every certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leaf {
     /// PostgreSQL's server certificate. It proves host names and cannot be used to log in.

@@ -35,7 +35,7 @@ const INDEXES: &str = "
 pub enum AmcheckError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// Includes damaged indexes, which PostgreSQL reports as an SQL error.
+    /// Also returned for a damaged index, which PostgreSQL reports as an SQL error.
     #[error(transparent)]
     Sql(#[from] SqlError),
     #[error("{0}")]

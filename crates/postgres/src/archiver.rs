@@ -51,8 +51,8 @@ pub async fn suspend(
     held.protocol.archive = ArchiveMode::Held;
     held.write_protocol(layout).await?;
     reload(layout, session, timeout).await?;
-    // The archiver reloads later than the postmaster and may start the command again until then. So wait
-    // until no command runs and the archiver is idle, too (P13).
+    // The archiver reloads its settings later than the postmaster and may restart the old command until then.
+    // So repeat until no command runs and the archiver is idle (P13).
     loop {
         let archivers = find_archivers(session).await?;
         let mut running = 0;

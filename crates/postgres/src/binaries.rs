@@ -84,8 +84,8 @@ impl Binaries {
 
     /// The programs in this directory, if all of [`PROGRAMS`] are there.
     pub fn at(directory: &Path) -> Option<Self> {
-        // Some directories have links to only a few programs, so follow the link to the real directory.
-        // Debian's `/usr/bin` has only wrappers of client programs and does not count.
+        // `postgres` may be a symlink in a directory that lacks the other programs, so look next to its
+        // target. Debian's `/usr/bin` is rejected here: it has no `postgres`, only client wrappers.
         let postgres = directory.join("postgres").canonicalize().ok()?;
         let directory = postgres.parent()?.to_owned();
         if !PROGRAMS.iter().all(|program| directory.join(program).is_file()) {

@@ -1,7 +1,7 @@
 //! Builds the libpq connection strings with which a member streams, clones and rewinds.
 //!
-//! They never contain a password, since members authenticate by certificate. Every integration test that
-//! clones or streams tests them against libpq.
+//! They never contain a password, since members authenticate by certificate. They are tested against libpq by
+//! every integration test that clones or streams.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

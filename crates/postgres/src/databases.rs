@@ -164,8 +164,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
                 return Err(DatabasesError::Privileged(role.name.clone()));
             }
             let chosen = role.password.as_ref().is_some_and(|password| !password.generated);
-            // The role is adopted, and clients may rely on its password. So replace the password only if the
-            // user chose the new one, or if the current one is missing or was set for an earlier resource.
+            // Clients may rely on the password of the role being adopted. So replace it only if the user
+            // chose the new one, or if the current one is missing or was set for an earlier resource.
             let free = existing
                 .password
                 .as_ref()
@@ -213,8 +213,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
 /// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. If a crash comes
 /// before the OID is recorded, the database is recognized by its intended owner.
 ///
-/// Returns true if the registry lists grants in the database, or attempts to create an extension there. The
-/// caller must then run [`ensure_contents`], even if the resource asks for no contents.
+/// Returns true if the registry lists any grant or unfinished extension for this database. The caller
+/// must then run [`ensure_contents`], even if the resource asks for no contents.
 pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Result<bool, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
@@ -228,8 +228,8 @@ pub async fn ensure_database(session: &Session, database: &DatabaseSpec) -> Resu
     }
     let recorded = registry.of(uid, kind, &database.name).cloned();
     let grants = recorded.as_ref().map(|recorded| recorded.grants.clone()).unwrap_or_default();
-    // Grants include default privileges for tables that the owner creates later. Revoking those must name the
-    // same owner, so the registry keeps that name even if the database gets a new owner.
+    // Grants include default privileges for tables that the owner creates later. To revoke those, we must
+    // name the role that was the owner then, so the registry keeps it even if the database gets a new owner.
     let granted_for = recorded
         .as_ref()
         .filter(|recorded| !recorded.grants.is_empty())
@@ -299,8 +299,8 @@ pub async fn drop_database(session: &Session, uid: &str, name: &str) -> Result<(
     .await
 }
 
-/// Makes the commit of this transaction wait for standbys, because it must survive a failover. Only the
-/// client-side timeout applies, because `statement_timeout` would end the wait as if a standby had answered.
+/// Makes the commit of this transaction wait for standbys, because it must survive a failover. Turns off
+/// `statement_timeout`, which would end the wait as if a standby had answered; our own timeout still applies.
 async fn make_commit_wait(session: &Session) -> Result<(), DatabasesError> {
     const WAIT: &str = "SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0";
     Ok(session.batch("make a commit wait for standbys", WAIT).await?)

@@ -1,9 +1,9 @@
 //! Copies the diverged WAL that a rewind would remove, and keeps it until a user deletes it (§4 step 10).
 //!
 //! It copies the files that the leader's history lacks: the segments from the fork on, and the segments and
-//! history files of later timelines. A copy is limited in size, so that it never fills the volume, and it
-//! lists the files that it left out. It gets its final name only when it is complete, so the call can be
-//! repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
+//! history files of later timelines. Each copy is a directory whose size is limited, so that it never fills
+//! the volume. Its manifest lists the files that did not fit. The directory gets its final name only at
+//! the end, so `keep_aside` can be repeated after a crash. Tested by `tests/servers/diverged_wal.rs`.
 
 mod copy;
 

@@ -55,9 +55,9 @@ fn is_left_out(name: &OsStr) -> bool {
         || redirects_libpq(name)
 }
 
-/// Whether libpq or the server reads this variable, such as `PGOPTIONS`, `PGSSLMODE` or `PGDATA`. Such a
-/// variable would also affect the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are
-/// allowed, because their files affect only matching connections, such as those of `postgres_fdw`.
+/// Whether the name looks like a variable of libpq or the server (`PGOPTIONS`, `PGSSLMODE`, `PGDATA`), which
+/// would also affect the replication connection to the leader. `PGPASSFILE` and `PGSERVICEFILE` are allowed,
+/// because their files affect only the connections that they list, such as `postgres_fdw`'s.
 fn redirects_libpq(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("PG") else { return false };
     let is_one_word = !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_uppercase());

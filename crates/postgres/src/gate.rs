@@ -47,9 +47,9 @@ pub async fn close(
     end_clients(layout, session, deadline).await
 }
 
-/// Applies other changes of `settings.hba` while the gate stays closed. Connections that are still
-/// authenticating are left alone, because a closed gate admits them only for replication. `settings.hba.gate`
-/// must be `Closed`.
+/// Applies changes of `settings.hba` when the gate is already closed. Unlike [`close`], this spares
+/// connections that are still authenticating, because a closed gate admits them only for replication.
+/// `settings.hba.gate` must be `Closed`.
 pub async fn keep_closed(
     layout: &Layout,
     session: &Session,
@@ -60,7 +60,7 @@ pub async fn keep_closed(
     if end_sessions(session).await?.clients.is_empty() {
         return Ok(());
     }
-    // There are clients, so the gate was open.
+    // There are clients, so the gate was open after all. Continue as `close` does.
     end_clients(layout, session, deadline).await
 }
 

@@ -51,8 +51,8 @@ impl Layout {
         self.volume.join("pgdata.old")
     }
 
-    /// The remains of a data directory with diverged WAL that a clone has replaced. They are kept until a
-    /// user deletes them (§4 step 10).
+    /// What is left of a data directory that had diverged WAL and was replaced by a clone. It is kept until a
+    /// user deletes it (§4 step 10).
     pub fn diverged_data(&self) -> PathBuf {
         self.volume.join("pgdata.diverged")
     }
@@ -103,8 +103,8 @@ impl Layout {
         self.data().join("PG_VERSION").exists()
     }
 
-    /// Creates missing directories and restores mode 0700, because `fsGroup` adds permissions with which
-    /// PostgreSQL refuses to start.
+    /// Creates the state directory, and sets it and the data directory to mode 0700. The pod's `fsGroup` adds
+    /// group permissions, with which PostgreSQL refuses to start.
     pub fn prepare(&self) -> Result<(), DurableError> {
         private_directory(&self.state_directory())?;
         if self.data().exists() {

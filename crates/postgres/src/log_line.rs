@@ -3,7 +3,7 @@
 //! The text of an SQL statement cannot forge a log line, because users control no field of the prefix, and
 //! PostgreSQL indents continuation lines with a tab. Tested by `tests/servers/settings.rs`, too.
 
-/// `log_line_prefix`: time, process id, line of the session, backend type and SQLSTATE, each followed by `|`.
+/// `log_line_prefix`: `pg`, time, process id, the session's log line number, backend type and SQLSTATE.
 pub const LINE_PREFIX: &str = "pg|%n|%p|%l|%b|%e|";
 
 /// One line of the server's stderr.

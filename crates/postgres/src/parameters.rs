@@ -1,5 +1,5 @@
-//! Reads and checks the parameters of a running server: which wait for a restart, and whether PostgreSQL
-//! accepts new values. Tested by `tests/servers/settings.rs`, too.
+//! Reads a running server's parameters, lists those that wait for a restart, and checks whether PostgreSQL
+//! accepts new values. Tested by `tests/servers/settings.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::program::{PgProgram, ProgramError};
 use crate::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
-/// The parameters whose new value waits for a restart. `session` must have been opened after the reload.
+/// The parameters whose new value needs a restart. Open `session` after reloading the configuration.
 pub async fn pending_restart(session: &Session) -> Result<BTreeSet<String>, SqlError> {
     const WHAT: &str = "list parameters that wait for a restart";
     let query = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
@@ -137,7 +137,7 @@ pub async fn validate(
         .like_server()
         .run_any(timeout, |line| {
             let line = line.rsplit_once('|').map_or(line, |(_, text)| text);
-            // The last line only says that there were errors.
+            // Skip PostgreSQL's closing summary, "configuration file ... contains errors".
             if !without_prefix(line).starts_with("configuration file") {
                 problems.push(line.to_owned());
             }

@@ -1,7 +1,7 @@
 //! Applies passwords from Secrets, and keeps those that a user has changed by SQL.
 //!
-//! A Secret's password is applied only if it differs from the one that was applied last. If only the role's
-//! password differs, a user has changed it by SQL, and it is kept.
+//! A Secret's password is applied only if it has changed since it was last applied. If the Secret is
+//! unchanged but the role has another password, a user has set that password by SQL, and it is kept.
 //!
 //! A verifier of the last applied password is stored in the database, so that it survives a failover. It is
 //! stored as the password of a *marker role*, an extra role that cannot log in, because only superusers can
@@ -21,7 +21,7 @@ use crate::settings::SUPERUSER;
 /// The marker roles for the superuser's Secret and for the application's Secret.
 pub(crate) const MARKER_ROLES: [&str; 2] = ["matriarch_superuser_secret", "matriarch_app_secret"];
 
-/// A marker's salt is the system identifier followed by this many random bytes.
+/// The salt of a marker role's verifier is the system identifier followed by this many random bytes.
 const RANDOM_SALT_BYTES: usize = 8;
 
 /// An account whose password comes from a Secret.
@@ -105,7 +105,7 @@ impl StoredPassword {
         let row = session.row(WHAT, QUERY, &[&account.role(), &account.marker()]).await?;
         let system_identifier: i64 = column(WHAT, &row, 0)?;
         let kept: Option<String> = column(WHAT, &row, 5)?;
-        // `pg_dumpall` copies roles, so the marker may come from another cluster. Its salt tells which.
+        // Ignore a marker that `pg_dumpall` copied from another cluster: its salt has another identifier.
         let of_this = |kept: &Verifier| kept.salt().starts_with(&system_identifier.to_be_bytes());
         Ok(Self {
             role_exists: column(WHAT, &row, 1)?,
@@ -144,8 +144,8 @@ impl StoredPassword {
         tokio::task::spawn_blocking(move || stored.accepts(&password)).await.ok().flatten()
     }
 
-    /// Whether the role's password has to be replaced. Without a marker, an existing password may have been
-    /// set by SQL, so it is kept.
+    /// Whether the role's password has to be replaced. If no Secret was applied in this cluster yet, an
+    /// existing password may have been set by SQL, so it is kept.
     async fn must_be_replaced(&self, password: &str) -> bool {
         let may_be_changed_by_sql = self.applied.is_none() && self.password.is_some();
         self.role_exists && !may_be_changed_by_sql && self.accepts(password).await != Some(true)

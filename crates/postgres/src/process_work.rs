@@ -1,8 +1,8 @@
 //! Measures whether processes make progress, using the kernel's counters.
 //!
-//! A server answers no queries during recovery or its shutdown checkpoint. Its CPU time grows even if it
-//! mostly waits for flushes, but stops growing if it hangs. The byte count is only for display, because it
-//! also stands still during a long flush. Tested by `tests/servers/slow.rs`, too.
+//! A server answers no queries during recovery or its shutdown checkpoint, so CPU time shows its progress: it
+//! grows even if the server mostly waits for flushes, and stops if the server hangs. The I/O byte count is
+//! only for display, because a long flush stops it just as a hang does. See also `tests/servers/slow.rs`.
 
 use std::path::Path;
 

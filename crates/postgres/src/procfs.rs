@@ -17,8 +17,8 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Whether the title is that of a walreceiver. A client's title starts with its role, which could also be
-    /// named `walreceiver`, so the caller must ignore processes that PostgreSQL lists as something else.
+    /// Whether the title is that of a walreceiver. A backend's title starts with its role, so a role named
+    /// `walreceiver` matches too. The caller must ignore processes of another type in `pg_stat_activity`.
     pub(crate) fn looks_like_walreceiver(&self) -> bool {
         self.title.as_deref().is_some_and(|t| t == "walreceiver" || t.starts_with("walreceiver "))
     }
@@ -30,7 +30,7 @@ impl Child {
         matches!(words.split(' ').next(), Some("startup" | "checkpointer"))
     }
 
-    /// Whether the title is that of a parallel worker of this session.
+    /// Whether the title is that of a parallel worker for the backend whose process id is `session`.
     pub(crate) fn works_for(&self, session: i32) -> bool {
         let title = self.title.as_deref().unwrap_or_default();
         title.ends_with(&format!("parallel worker for PID {session}"))

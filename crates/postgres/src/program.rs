@@ -67,7 +67,7 @@ impl PgProgram {
         self.arg(name).arg(value)
     }
 
-    /// Uses the environment of a server, for programs whose result depends on it.
+    /// Gives the program the environment variables that a server gets. Use it if they affect the result.
     #[must_use]
     pub fn like_server(self) -> Self {
         Self { like_server: true, ..self }
@@ -101,8 +101,8 @@ impl PgProgram {
         self.run_unless_stalled(|_| Sample::fixed(timeout), line).await
     }
 
-    /// As [`PgProgram::run`], but for work of any duration. `sample` receives the process id and measures the
-    /// program's progress. The program is killed when it stalls.
+    /// Like [`PgProgram::run`], but with no limit on the total time: the program is killed only if it stalls.
+    /// `sample` receives the process id and measures the program's progress.
     pub async fn run_unless_stalled(
         &self,
         sample: impl FnMut(i32) -> Sample,

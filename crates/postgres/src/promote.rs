@@ -1,4 +1,4 @@
-//! Promotes a standby to primary, on exactly the timeline in the record (§4 step 7, I11).
+//! Promotes a standby to primary, on exactly the timeline that the Lease's record names (§4 step 7, I11).
 //!
 //! A promotion is complete when recovery has ended; the checkpoint after it may take minutes. The caller must
 //! hold a `FenceToken`, the proof that it won the election. It must already have closed the gate, set the
@@ -23,7 +23,7 @@ pub struct Promoted {
     pub fence_xid: u64,
 }
 
-/// Why a promotion did not complete. It must not be repeated under the same record (P24).
+/// Why a promotion did not complete. Do not retry the promotion under the same record on the Lease (P24).
 #[derive(Debug, thiserror::Error)]
 pub enum PromoteError {
     #[error("the server is not in recovery")]
@@ -59,7 +59,8 @@ pub async fn wait_until_promoted(
     sample: impl FnMut() -> Sample,
 ) -> Result<Promoted, PromoteError> {
     run_unless_stalled(wait_for_end_of_recovery(session), sample).await??;
-    // PostgreSQL flushes the end-of-recovery record before recovery ends.
+    // The flush position serves as `first_record`: the timeline begins with the end-of-recovery WAL record,
+    // which PostgreSQL flushes before recovery ends.
     let (found, first_record, fence_xid) =
         tokio::try_join!(written_timeline(session), flush_position(session), fence_xid(session))?;
     if found != expected {

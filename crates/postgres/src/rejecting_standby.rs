@@ -27,8 +27,8 @@ pub async fn find_end_of_files(
     if control.backup_pending || layout.data().join("backup_label").exists() {
         return Ok(None);
     }
-    // Search from the later of two known record boundaries: `redo`, where recovery begins, and the minimum
-    // recovery end, which replay has reached before.
+    // Search from the later of two known WAL record boundaries: `redo`, where recovery begins, and the
+    // minimum recovery end, which replay has reached before.
     let redo = Position { timeline: control.timeline, lsn: control.redo };
     let from = control.minimum_recovery_end.map_or(redo, |minimum| minimum.max(redo));
     end_after(reader, from, timeout).await.map(Some)
@@ -77,7 +77,8 @@ pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<b
 pub struct PromotionRequest<'a>(&'a Layout);
 
 impl<'a> PromotionRequest<'a> {
-    /// Writes the file. The postmaster must already be answering, because it removes the file during startup.
+    /// Writes the file. The postmaster removes it during startup, so call this only once the postmaster
+    /// answers connection attempts, even if it rejects them.
     pub fn write(layout: &'a Layout) -> std::io::Result<Self> {
         std::fs::write(layout.data().join("promote"), "")?;
         Ok(Self(layout))

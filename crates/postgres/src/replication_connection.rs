@@ -154,7 +154,7 @@ impl WalsenderSocket {
         let mut out = BytesMut::new();
         let start = format!("START_REPLICATION SLOT \"{slot}\" PHYSICAL {from}");
         frontend::query(&start, &mut out)?;
-        // "Hot standby feedback" has the time, then xmin and catalog_xmin with their epochs. Zero means none.
+        // Hot standby feedback message: time, xmin and catalog_xmin, each xmin with its XID epoch. 0 = none.
         let mut feedback = BytesMut::from(&b"h"[..]);
         feedback.extend_from_slice(&[0; 24]);
         frontend::CopyData::new(feedback)?.write(&mut out);

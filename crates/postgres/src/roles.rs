@@ -46,7 +46,7 @@ const REWIND_FUNCTIONS: &[&str] = &[
 ];
 
 /// Creates the group of the members' roles and grants it what a rewind needs. `session` must be connected to
-/// the database [`SUPERUSER`].
+/// the database `postgres`.
 pub async fn ensure_member_group(session: &Session) -> Result<(), RolesError> {
     let group = quote_identifier(MEMBER_GROUP)?;
     if !role_exists(session, MEMBER_GROUP).await? {
@@ -108,8 +108,8 @@ pub async fn drop_member_role(session: &Session, member: Incarnation) -> Result<
     Ok(())
 }
 
-/// Drops the roles `m_…` of members not in `members`. A role that streams now, or that owns objects, stays
-/// and is reported as in use.
+/// Drops the replication roles (`m_…`) of members not in `members`. A role that has a session or owns objects
+/// is kept and reported as in use.
 ///
 /// Call it on the primary with the same members as [`crate::replication::slots::drop_slots_except`], because
 /// a member cannot stream or clone without its role.
@@ -143,9 +143,9 @@ pub async fn drop_roles_except(
 /// The password is applied last, so an applied password shows that everything was created. From then on, a
 /// user may drop, rename or reassign these objects. [`passwords::apply`] applies later passwords.
 ///
-/// The database `postgres` always exists, and most tools use it by default. If the application asks for this
-/// database, it becomes the owner. That is safe, because the agent's sessions do not trust the content of
-/// that database (`session.rs`).
+/// The database `postgres` always exists, and most tools use it by default. If `application` names this
+/// database, the application's role becomes its owner. That is safe, because the agent's sessions do not
+/// trust the content of that database (`session.rs`).
 pub async fn ensure_application(
     session: &Session,
     application: &Application,

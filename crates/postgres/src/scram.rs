@@ -1,7 +1,7 @@
 //! Creates and checks SCRAM-SHA-256 verifiers, so that no cleartext password appears in a statement, a log or
 //! the process list.
 //!
-//! Tested against the driver's own implementation, and by a login to a server in `tests/servers/roles.rs`.
+//! Tested against the crate `postgres_protocol`, and by a login to a server in `tests/servers/roles.rs`.
 
 use std::num::NonZeroU32;
 

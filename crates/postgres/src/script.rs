@@ -92,7 +92,7 @@ struct StatementState {
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// Set after an `E'…'` string, because its continuation on a later line also has backslash escapes.
+    /// Set after an `E'…'` string. A plain string on a later line continues it, with backslash escapes, too.
     after_escapes: Option<AfterEscapes>,
 }
 

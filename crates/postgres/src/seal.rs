@@ -7,9 +7,9 @@
 //! 1. The startup process has read the empty `primary_conninfo`. It gets SIGHUP directly, and must then
 //!    confirm a pause of replay *twice*. It handles signals before each confirmation, and the second
 //!    confirmation begins after the signal has arrived.
-//! 2. No walreceiver that was requested earlier is still starting. Two connection probes show that the
-//!    postmaster has handled all earlier requests, and `/proc` shows every process that it has forked, even
-//!    those without a title yet.
+//! 2. No walreceiver that was requested earlier is still starting. Once the postmaster has accepted two probe
+//!    connections, it has forked every such walreceiver. `/proc` then lists them all, even those that have
+//!    not set their process title yet.
 //!
 //! Tested by `tests/servers/seal.rs` (P8, P9, P13).
 

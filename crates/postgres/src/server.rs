@@ -39,7 +39,7 @@ pub enum ServerError {
     NoData,
     #[error("a rewind of the data directory did not end")]
     Dirty,
-    /// Stale files could not be removed, or modes not restored.
+    /// Stale files could not be removed, or directory permissions could not be reset to 0700.
     #[error("cannot prepare the data directory")]
     Prepare(#[from] DurableError),
 }

@@ -21,10 +21,10 @@ use crate::layout::Layout;
 use crate::settings::SUPERUSER;
 use crate::steps::{self, StepKind};
 
-/// The agent's application name. It must never count in `synchronous_standby_names`.
+/// The `application_name` of the agent's connections. `synchronous_standby_names` must never match it.
 pub const APPLICATION_NAME: &str = "matriarch";
 
-/// Limits the wait for users' locks in their databases.
+/// How long a session in a user's database waits for a lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a session could not be opened. Callers infer the state of the server from the variant.

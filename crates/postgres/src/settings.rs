@@ -83,7 +83,7 @@ impl ServerSettings {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
         let files = [
-            // If a parameter has two lines, the last one counts.
+            // The user's lines override initdb's choices, because the last line for a parameter counts.
             ("postgresql.conf", choices + &self.user.render(self.protocol.major)?),
             ("postgresql.auto.conf", self.protocol.render()?),
             ("pg_ident.conf", self.hba.render_ident()),
@@ -92,9 +92,9 @@ impl ServerSettings {
         write_files(layout, files.to_vec(), durable::write_if_changed).await
     }
 
-    /// Writes only the protocol's parameters, for a running server. True if the file differed, because of a
-    /// new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because [`ServerSettings::write`]
-    /// writes it again before every start (decision 15).
+    /// Writes only the protocol's parameters (`postgresql.auto.conf`), for a running server. True if the file
+    /// differed, because of a new value or a user's `ALTER SYSTEM` (P15). Does not flush the file, because
+    /// [`ServerSettings::write`] restores it before every start (decision 15).
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await

@@ -53,8 +53,8 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Adds a sample that was taken `after` the previous one. Returns the remaining patience; zero means that
-    /// the work has stalled.
+    /// Adds a sample; `after` is the time since the previous one. Returns the remaining patience; zero means
+    /// that the work has stalled.
     pub fn remaining_patience(&mut self, sample: Sample, after: Duration) -> Duration {
         if sample.position.is_none() || sample.position != self.position {
             *self = Self { position: sample.position, unchanged_for: Duration::ZERO };

@@ -63,9 +63,9 @@ SELECT pg_wal_replay_resume()
 
 /// Makes a running standby stream from `settings.protocol.upstream`.
 ///
-/// Also resumes replay, because sealing pauses it and may have been interrupted. The last pause request may
-/// take effect late, so replay is resumed twice. If PostgreSQL paused replay because parameters are too low
-/// (P19), resuming shuts the server down, and its next start uses higher values.
+/// Also resumes replay, which an interrupted seal may have left paused. It resumes twice, because that seal's
+/// pause request may take effect late. If PostgreSQL itself paused replay because parameters are lower than
+/// on the primary (P19), resuming shuts the server down, and its next start uses higher values.
 pub async fn follow_upstream(
     layout: &Layout,
     session: &Session,

@@ -3,8 +3,8 @@
 //! A tablespace is a directory outside the data directory. A standby that lacks this directory crashes when
 //! it replays the statement, and at every later start. So the statement must fail before it reaches the WAL.
 //! The statement has to create a link in `pg_tblspc`, so this module makes `pg_tblspc` read-only on a
-//! primary. A cluster that already has tablespaces may create more. On standbys `pg_tblspc` stays writable,
-//! because they must be able to replay the statement. Tested by `tests/servers/tablespaces.rs`.
+//! primary. As an exception, a cluster that already has tablespaces may create more. Standbys must be able to
+//! replay the statement, so their `pg_tblspc` stays writable. Tested by `tests/servers/tablespaces.rs`.
 
 use std::fs::{self, Permissions};
 use std::io;

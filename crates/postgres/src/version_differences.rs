@@ -1,4 +1,4 @@
-//! Lists the differences between PostgreSQL's major versions in the facts P1–P30 (`docs/protocol-facts.md`).
+//! Lists how the facts P1–P30 (`docs/protocol-facts.md`) differ between PostgreSQL's major versions.
 //!
 //! Only differences on which code depends have a function. The tests of each fact in `tests/servers` run on
 //! every supported version and expect what these functions return, so that they fail when a release changes a
@@ -8,7 +8,7 @@
 //! |---|---|---|---|---|
 //! | P15: `ALTER SYSTEM` can be prevented | no: the agent notices and undoes it | yes | yes | yes |
 //! | P22: `pg_rewind` recognizes a promotion before its first checkpoint | no | yes | yes | yes |
-//! | `pg_stat_activity` lists clients that authenticate | no | no | yes, as `starting` | yes |
+//! | `pg_stat_activity` lists clients during authentication | no | no | yes, as `starting` | yes |
 //! | P23: a clean stop need not wait for standbys | no | no | no | yes |
 //! | logical decoding is possible with `wal_level = replica` | no | no | no | yes |
 //! | all others | same | same | same | same |

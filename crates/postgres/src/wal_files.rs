@@ -1,6 +1,6 @@
 //! Finds the oldest WAL position that a server can still stream.
 //!
-//! A member that needs older WAL is cloned again, so a result that is too high would cause a needless clone.
+//! A member that needs WAL before this position is cloned again, so the result must not be too high.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::wal::SegmentSize;
 /// Finds the first position from which WAL is present without a gap up to `flushed`. `None` if the segment of
 /// `flushed` is missing.
 ///
-/// The timeline does not matter, because WAL from before a promotion is in the files of older timelines.
-/// Files above `flushed` are recycled ones without content.
+/// Files of all timelines count, because WAL from before a promotion is in the files of older timelines.
+/// Files above `flushed` are ignored: they are recycled segments that hold no valid WAL yet.
 pub async fn find_first_position(
     layout: &Layout,
     segment: SegmentSize,

@@ -1,4 +1,4 @@
-//! Tests that files which released versions wrote to a member's volume are still found and fully read.
+//! Tests that we still find and fully read the files that earlier releases wrote to a member's volume.
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -1,8 +1,8 @@
 //! The client that asks one member for its copy of the record, after the Lease was deleted. It accepts an
 //! answer only from a member of the cluster (K10).
 //!
-//! The client connects to an IP address, without DNS (K5). The host name is used only to verify the member's
-//! certificate.
+//! The client connects to an IP address, without DNS (K5). It uses the member's host name only to verify the
+//! member's certificate.
 
 use std::io;
 use std::net::SocketAddr;

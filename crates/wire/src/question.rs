@@ -1,5 +1,5 @@
-//! A question to an agent, and its answer. A client sends it on the peer channel, which otherwise carries the
-//! members' announcements of their state.
+//! A question to an agent, and its answer. A client sends the question on the peer channel, which otherwise
+//! carries the members' announcements of their state.
 //!
 //! The client and the agent may be of different versions. So the form of an existing answer never changes,
 //! and a new kind of answer needs a new question. An agent that does not know a question closes the

@@ -34,7 +34,7 @@ struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
     events: Vec<WatchEvent>,
-    /// A description of the last write, by writer and by "verb resource".
+    /// Describes the last write of each writer and kind. A kind is a verb and a resource: `update leases`.
     last_writes: BTreeMap<(String, String), String>,
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use crate::objects;
 use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, until};
 
-/// Each case gets its own loopback network, starting with this number.
+/// Each case runs in its own loopback network, `127.1.<number>.0/24`. This is the first case's number.
 const FIRST_NETWORK: u8 = 200;
 /// How many clusters run at once. Each has two servers that restart repeatedly.
 const MAX_PARALLEL_CLUSTERS: usize = 4;

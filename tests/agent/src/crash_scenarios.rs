@@ -107,9 +107,9 @@ impl CrashScenario {
         }
     }
 
-    /// Runs the scenario and kills the agent after `kill_after`, one of its externally visible steps. The
+    /// Runs the scenario and kills the agent once it has taken the externally visible step `kill_after`. The
     /// scenario must end in the state `wanted`. If `wanted` is `None`, this is the reference run: it only has
-    /// to reach the expected roles, and its final state is `wanted` for the other runs.
+    /// to reach the expected roles, and its final state is passed to the other runs as `wanted`.
     pub(crate) async fn run(
         self,
         cluster: &TestCluster,
@@ -150,8 +150,8 @@ impl CrashScenario {
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
-                // Shorten the detection time. A restarted agent waits for all of it, because it has never
-                // heard the dead primary.
+                // Shorten the time to detect a failure. A restarted agent has never heard the dead primary,
+                // so it waits for that whole time.
                 cluster.apply_settings(FAST_FAILOVER);
                 diverge(cluster).await?;
             }

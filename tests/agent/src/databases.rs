@@ -1,8 +1,8 @@
-//! Tests that the leader creates the roles and databases of PostgresRoles and PostgresDatabases and reports
-//! them in the status, and that they survive a failover.
+//! Tests that the leader creates the roles and databases that PostgresRoles and PostgresDatabases ask for and
+//! reports them in the status, and that they survive a failover.
 //!
-//! Fails if a leader never reads the Secret in which the operator lists them, or omits its report, or if the
-//! next leader creates a role again.
+//! Fails if a leader never reads the operator's Secret that lists the wanted objects, if it does not report
+//! them, or if the next leader creates a role again.
 
 use api::databases::{FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 use api::names;
@@ -41,7 +41,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let kept = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1", "otherPassword": true}]);
     until("the new leader's report", || reports(cluster, "pg-1", &kept)).await?;
 
-    // A role that exists but does not belong to its PostgresRole is an error. The other objects still apply.
+    // Ask for `app`, a role that exists but is not this PostgresRole's. It fails; the rest is still applied.
     wanted.roles.push(role("other", "app"));
     request_objects(cluster, &wanted, "second");
     until("the refusal", || match reported(cluster, "pg-1")? {

@@ -1,5 +1,5 @@
-//! Tests that a cluster with full volumes does not hold an election after each failed start, and serves
-//! clients again as soon as there is space.
+//! Tests that a cluster with full volumes stops holding elections although PostgreSQL keeps failing to start,
+//! and that it serves clients again as soon as there is space.
 //!
 //! The volume of each member is a small tmpfs. To be allowed to mount it, the test runs in a process with its
 //! own user namespace and mount namespace.
@@ -37,7 +37,7 @@ const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Elections count as over after this long without a new epoch, which covers several failed starts.
+/// Elections count as over after this long without a new epoch. It is long enough for several failed starts.
 const QUIET_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
@@ -116,7 +116,7 @@ async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     until("a warning", || cluster.members.iter().all(|it| it.log(true).contains("Raise spec.storage.size")))
         .await?;
     fill(cluster, "WAL", WRITE_WAL).await;
-    // The other member leads for a moment, until its own volume is full.
+    // `pg-0` has crashed. `pg-1` leads for a moment, until its own volume is full.
     wait_for_elections_to_end(cluster).await?;
 
     let rows = cluster.writer.acknowledged();

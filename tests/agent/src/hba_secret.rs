@@ -1,8 +1,8 @@
-//! Tests that passwords from a Secret reach `pg_hba.conf`, even when the Secret changes or lacks a key, and
-//! appear in no other file of a member.
+//! Tests that passwords from a Secret reach PostgreSQL's `hba` rules, even when the Secret changes or lacks a
+//! key. The member's log must not show them, and `pgdata/pg_hba.conf` has only the placeholder `$(key)`.
 //!
-//! Fails if PostgreSQL misses a changed Secret, if a missing key removes the active lines or keeps a new
-//! member from becoming a standby, if a member reconfigures endlessly, or if a password is on the data
+//! Fails if PostgreSQL misses a changed Secret, if a missing key removes the `hba` lines in use or keeps a
+//! new member from becoming a standby, if a member reconfigures endlessly, or if a password is on the data
 //! volume.
 
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     wait_for_password(cluster, "pg-0", "hunter-2").await?;
     anyhow::ensure!(query(cluster, "pg-0", loaded).await? != before, "PostgreSQL did not reload");
 
-    // While a key is missing, the active lines stay. A new member without any lines still becomes a standby.
+    // While a key is missing, the old `hba` lines stay. A new member has none, but still becomes a standby.
     use_secret_key(cluster, "second-key");
     let missing = "the Secret pg-ldap has no key second-key";
     until("the missing key in the status", || reports_refusal(cluster, "pg-0", missing)).await?;

@@ -47,7 +47,7 @@ impl LocalMember {
         self
     }
 
-    /// The pod's memory volume with certificates and keys.
+    /// The directory that stands in for the pod's in-memory volume with certificates and keys.
     pub fn tls(&self) -> PathBuf {
         self.directory.join("tls")
     }
@@ -64,7 +64,7 @@ impl LocalMember {
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
         let child = Command::new(std::env::current_exe().unwrap())
             .arg("supervise")
-            // The working directory identifies all processes of the container.
+            // `processes` finds all processes of the container by their working directory.
             .current_dir(&self.directory)
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
@@ -148,7 +148,7 @@ impl LocalMember {
         self.directory.join("decisions.jsonl")
     }
 
-    /// Replays the last agent process's decisions in the simulator. Fails if any decision differs.
+    /// Replays the decision log of the latest agent process in the simulator. Fails if any decision differs.
     pub fn replay(&self) -> anyhow::Result<String> {
         let text = fs::read_to_string(self.decisions())?;
         // The last line may be half written.

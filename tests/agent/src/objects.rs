@@ -26,9 +26,9 @@ pub const READ_SLICE: &str = "pg-pgread-ipv4";
 /// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The timeout of the tests' waits, and the default time for which a primary may be silent before an election
-/// starts. It is long, so that a busy machine causes no failover when an agent restarts slowly or a primary
-/// hears no peer for a while.
+/// The timeout of the tests' waits, and the default for `TestSettings::detection`. It is long, because on a
+/// busy machine an agent may restart slowly, or a primary may hear no peer for a while. Neither should cause
+/// a failover.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a new cluster's settings, certificates, passwords, pods, empty EndpointSlices and record.

@@ -16,7 +16,7 @@ impl Scratch {
     /// Creates a directory in `parent` whose name begins with `prefix`.
     pub fn new_in(parent: &Path, prefix: &str) -> std::io::Result<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
-        // Add the time, because in its own PID namespace every run gets the same PID.
+        // The PID alone is not unique: test runs in separate PID namespaces get the same one. Add the time.
         let (process, time) = (std::process::id(), Timestamp::now().as_millisecond());
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("{prefix}{process}-{time}-{number}"));

@@ -94,8 +94,8 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // After a restart, the standby accepts connections only once it has replayed the WAL of all pages that it
-    // had flushed. So write many pages after much WAL.
+    // A restarted standby accepts connections only after replaying up to the newest page that it had flushed.
+    // So write much WAL first, and then so many pages that the standby must flush some.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);
@@ -126,7 +126,7 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     .await
 }
 
-/// A leader with many dirty pages serves clients until few pages are left to write, and then stops cleanly.
+/// In a switchover, the leader serves clients until most of its dirty pages are written, then stops cleanly.
 async fn switch_over_with_dirty_pages(cluster: &TestCluster) -> anyhow::Result<()> {
     let leader = cluster.member("pg-0");
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;

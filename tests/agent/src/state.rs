@@ -1,5 +1,5 @@
-//! Reads the parts of a cluster's state that must be the same whether or not an agent was killed. Addresses,
-//! identities and counters are left out, because they differ between clusters.
+//! Reads a cluster's state, so that crash tests can compare a cluster whose agent was killed with one whose
+//! agent was not. Addresses, identities and counters are left out, because they differ between clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -171,7 +171,7 @@ fn files(layout: &Layout, record: &Record) -> Value {
     json!({
         "volume": volume,
         "state": names(&layout.state_directory()),
-        // No copy of diverged WAL may be incomplete.
+        // A leading dot marks an unfinished copy of diverged WAL. None may remain.
         "kept aside, unfinished": names(&layout.diverged_wal()).into_iter().filter(|it| it.starts_with('.')).collect::<Vec<_>>(),
         "data": data,
         "histories above the timeline": planted,
@@ -240,16 +240,16 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // Ignore the slots and similar objects of stopped members. An agent creates them only for members that it
-    // has heard since it started, so they may be missing until the member returns.
+    // Ignore the slots and similar objects that exist for stopped members. An agent creates them only for
+    // peers that it has heard from since it started, so they may be missing until the peer returns.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);
     value
 }
 
-/// Sorts the lines of every string, so that members are ordered by name instead of by incarnation. Drops the
-/// lines about members in `gone`.
+/// Sorts the lines of every string, because their order may depend on the members' random incarnations. Drops
+/// the lines about members in `gone`.
 fn sort_lines(value: &mut Value, gone: &[String]) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(|it| sort_lines(it, gone)),

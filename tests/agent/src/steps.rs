@@ -47,7 +47,7 @@ struct KillOrder {
     /// only after that kill.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
-    /// The member's count in `starts` at the time when its agent was killed.
+    /// Set when the agent is killed at `kill_after`: how many times it had started by then.
     killed: Option<usize>,
     taken: Vec<AgentStep>,
 }
@@ -80,7 +80,7 @@ impl Steps {
         self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
     }
 
-    /// Whether the scenario has begun: it has no `prelude`, or the agent has been killed at that step.
+    /// Whether the scenario has begun: it has no `prelude`, or the kill for the `prelude` has happened.
     pub fn begun(&self) -> bool {
         self.0.lock().unwrap().order.as_ref().is_some_and(|order| order.prelude.is_none())
     }

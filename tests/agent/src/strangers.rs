@@ -1,7 +1,7 @@
-//! Tests that idle connections from other pods do not make probes fail, cause elections, or keep members out.
+//! Tests that idle connections from unrelated pods do not fail probes, cause elections or block a rejoin.
 //!
-//! Fails if a listener at its connection limit accepts nothing, if an idle connection evicts a member's
-//! connection, or if new connections have to wait for a free slot.
+//! Fails if a listener at its connection limit stops accepting, drops a member's connection for an idle one,
+//! or makes new connections wait until another one closes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

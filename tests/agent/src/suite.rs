@@ -28,7 +28,7 @@ struct Arguments {
     /// With `--all`: stop at this step.
     #[arg(long)]
     to: Option<usize>,
-    /// The number of steps in each scenario after which the agent is killed.
+    /// How many steps of each scenario to pick as points at which the agent is killed.
     #[arg(long, default_value_t = 3)]
     points: usize,
     /// How many clusters run at once.
@@ -52,11 +52,11 @@ enum Only {
     Slow,
     /// Clusters whose spec has a mistake, which an edit corrects before there is data.
     Corrections,
-    /// Passwords that were changed by SQL, and in the Secret.
+    /// A password is changed by SQL, and later in its Secret.
     Passwords,
     /// Roles and databases that PostgresRoles and PostgresDatabases ask for.
     Databases,
-    /// Idle connections from any pod.
+    /// Idle connections from unrelated pods.
     Strangers,
     /// The certificate authority is replaced while a member is away.
     Authority,
@@ -70,7 +70,7 @@ struct ReferenceRun {
     end: Value,
 }
 
-/// The run of each scenario in the reference cluster, where no agent is killed. `None` until it has finished.
+/// The `ReferenceRun` of each scenario, or `None` until that run has finished.
 struct ReferenceRuns([watch::Sender<Option<Arc<ReferenceRun>>>; CrashScenario::ALL.len()]);
 
 impl Default for ReferenceRuns {
@@ -167,8 +167,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // The first clusters with kills start together with the reference cluster. Before each scenario, they
-    // wait for its reference run.
+    // The first clusters in which agents are killed start together with the reference cluster. They begin
+    // each scenario only after the reference cluster has finished it.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
@@ -260,8 +260,8 @@ fn replays(cluster: &TestCluster) -> bool {
     })
 }
 
-/// Runs a cluster whose agent is killed once in each scenario, after step `number`. With `spread`, that many
-/// evenly spaced steps are picked, and `number` selects one of them. Returns how many scenarios succeeded,
+/// Runs a cluster whose agent is killed once in each scenario, after step `number`. If `spread` is `Some(n)`,
+/// `number` counts among only `n` evenly spaced steps of the scenario. Returns how many scenarios succeeded,
 /// how many failed, and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,

@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
 
 /// Programs that only read, and therefore are not steps.
 const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
-/// Messages with which a program begins a new phase. These are steps, unlike its progress reports.
+/// A program's output (`<program> says …`) is a step only if it has one of these texts, which begin a phase.
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
 /// The agent reports each SQL statement with a short description. These prefixes mark the read-only ones.
 /// Every other statement counts as a step.

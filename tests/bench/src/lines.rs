@@ -21,7 +21,8 @@ impl ResultsFile {
         Ok(Self(opened.with_context(|| format!("open {}", file.display()))?))
     }
 
-    /// Uses standard input as the file, for a benchmark that runs in another root file system.
+    /// Uses the file that is open as standard input. A benchmark that runs in another root file system cannot
+    /// open it by its path.
     pub(crate) fn from_stdin() -> Result<Self> {
         let own = std::io::stdin().as_fd().try_clone_to_owned().context("there is no standard input")?;
         Ok(Self(File::from(own)))

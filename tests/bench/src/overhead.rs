@@ -1,10 +1,10 @@
 //! Measures an agent's overhead: compares the commit rate of two members with that of the same servers
 //! without agents.
 //!
-//! The two members start as they do in pods, with supervisors, agents and a quorum of one. The servers
-//! without agents, called the *bare pair*, run on copies of the members' directories, with the same start
-//! command, configuration files, certificates and `synchronous_standby_names`. The benchmark checks that the
-//! effective settings are equal.
+//! The two members start as they do in pods, with supervisors and agents, and a commit needs one standby. The
+//! servers without agents, called the *bare pair*, run on copies of the members' directories, with the same
+//! start command, configuration files, certificates and `synchronous_standby_names`. The benchmark checks
+//! that the effective settings are equal.
 //!
 //! pgbench (`simple-update`, prepared) alternates between the two primaries every two seconds, because the
 //! speed of a shared machine varies by more than an agent's overhead. The agents keep running during the bare
@@ -73,7 +73,7 @@ pub(crate) struct Arguments {
     /// Where the servers keep their data.
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
-    /// Only print the table of the results in the file.
+    /// Measure nothing, and only print the table of the results that were saved earlier.
     #[arg(long)]
     table: bool,
 }

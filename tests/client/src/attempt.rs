@@ -90,11 +90,11 @@ impl LoggedAttempt {
 /// Describes the writer or reader that a log belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriterIdentity {
-    /// The writer's name, as in its rows.
+    /// The writer's name, which it also stores in each row that it inserts.
     pub(crate) writer: String,
     pub(crate) mode: ConnectionMode,
     pub(crate) host: String,
-    /// The table for single rows. The other workloads' tables have this name as their prefix.
+    /// The table of [`Workload::Rows`]. The other workloads' tables have this name as their prefix.
     pub(crate) table: String,
     #[serde(default)]
     pub(crate) workload: Workload,

@@ -26,8 +26,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// The microseconds to add to times of `self` to align them with `other`. Returns `None` if the boot IDs
-    /// differ or are unknown, because the monotonic clocks are then not comparable.
+    /// The microseconds to add to timestamps based on `self` to align them with `other`. `None` if
+    /// the boot IDs differ or are unknown, because the monotonic clocks are then not comparable.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;

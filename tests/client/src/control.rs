@@ -6,7 +6,7 @@
 //!   adds this client's logs from before a restart.
 //! - `/observed?from=&to=` returns the observations of each member.
 //! - `/ask?host=&at=` returns which server answers at this host or address, and whether it is in recovery.
-//! - `/log` returns all logs. `?workload=` selects one workload, or with `any` all writers and readers.
+//! - `/log` returns all logs, `?workload=` those of one workload, and `?workload=any` all but the observers'.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const MAX_HEAD_BYTES: usize = 8192;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much the clocks of different machines may differ, in microseconds.
 const SKEW: u64 = 1_000_000;
-/// The number of statements in a transfer, which is the longest kind of attempt.
+/// The number of statements in the longest kind of attempt, a transfer between accounts.
 const MAX_STATEMENTS_PER_ATTEMPT: u32 = 5;
 
 /// What a PostgreSQL server reports about itself.

@@ -65,7 +65,8 @@ impl MemberObserver {
                 *kept = Some(session);
                 rows.first().map_or_else(|| without_role(PortState::Up), parse_row)
             }
-            // The server was promoted during the statement, or it cannot report a timeline.
+            // Either the server was promoted during the statement, or it cannot report a timeline (SQLSTATE
+            // class 42 or 0A).
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {

@@ -27,7 +27,7 @@ pub(crate) async fn fetch(address: &str) -> Result<Vec<WriterLog>> {
     Journal::parse(&lines).with_context(|| format!("read the logs of {address}"))
 }
 
-/// Reads the logs from before a restart of this client: all other journals in the directory of `journals`.
+/// Reads the logs from before a restart of this client: those that lie beside its current `journals`.
 pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let Some(directory) = journals.first().and_then(|journal| journal.path.parent()) else {
         return Ok(Vec::new());
@@ -35,7 +35,7 @@ pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let mut logs = Vec::new();
     for path in logs_in(directory)? {
         let own = journals.iter().any(|journal| journal.path == path);
-        // Skip an empty log: a writer makes no attempt before it has written the header.
+        // Skip observers' logs, and empty logs: a writer attempts nothing before it has written its header.
         if !own && JsonLinesFile::read(&path)?.first().is_some_and(|head| !Observations::is_header(head)) {
             logs.push(Journal::read(&path)?);
         }

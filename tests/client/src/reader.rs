@@ -23,7 +23,7 @@ pub(crate) struct PeriodicReader {
 }
 
 impl PeriodicReader {
-    /// Reads until `stop` is true. Fails only when the log cannot be written.
+    /// Reads until `stop` is true. Fails only when the journal cannot be written.
     pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
         let mut n = 0;
         while !*stop.borrow() {

@@ -21,7 +21,7 @@ use crate::verdict::observed::{self, Primaries};
 use crate::verdict::{self, Verdict};
 use summary::{Gap, Summary, summarize};
 
-/// The results for one log. A reader's verdict is empty.
+/// The results for one log. `verdict` is empty if the log is that of a reader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Judgement {
     #[serde(flatten)]
@@ -64,7 +64,7 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Aligns all times with the first log. `skew` applies only if the logs do not share a clock.
+    /// Converts all times to the clock of the first log. If all logs share a clock, `skew` is replaced by 0.
     pub(crate) fn new(
         mut journals: Vec<(WriterLog, u64)>,
         mut observed: Vec<ObservedHost>,

@@ -59,7 +59,7 @@ impl Connector {
         }
     }
 
-    /// Like [`Self::through`], but keeps the first address that the name resolves to.
+    /// Like [`Self::through`], but resolves the name only once and reuses that address.
     pub(crate) fn pinned(&self, host: &str) -> Self {
         Self { resolver: Resolver::once(), ..self.through(host) }
     }
@@ -121,7 +121,7 @@ impl Warnings {
     }
 }
 
-/// Polls the connection and collects warnings. Each is stored before the statement returns its result.
+/// Polls the connection and collects warnings. A warning is stored before its statement returns.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
 where
     S: AsyncRead + AsyncWrite + Unpin,

@@ -38,7 +38,7 @@ pub(crate) struct Verdict {
     pub(crate) unknown_present: u64,
     /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that come earlier in their list than an append that was acknowledged before they began.
+    /// Appends that began after another append was acknowledged, yet come before it in their list.
     pub(crate) reordered: u64,
     /// Appends whose position differs from the acknowledged one.
     pub(crate) moved: u64,

@@ -1,9 +1,9 @@
 //! The test client's workloads and their SQL statements.
 //!
-//! Every write attempt stores its writer's name and its own number, so the subcommand `check` can later find
-//! out whether the attempt took effect. These columns have no unique constraint on purpose, so that
-//! duplicates show. Every acknowledgment names its server and timeline. An attempt's number determines its
-//! data, so the check knows what to expect.
+//! Every write attempt inserts a row with the writer's name and the attempt's number, so the subcommand
+//! `check` can later find out whether it took effect. These two columns have no unique constraint on purpose,
+//! so that duplicates show. Every insert returns the server's address and timeline. An attempt's number
+//! determines its data, so the check knows what to expect.
 
 mod prepare;
 

@@ -24,7 +24,7 @@ pub(crate) struct TransactionClient {
     pub on: usize,
     /// The PID of the client's backend.
     pub pid: i32,
-    /// The WAL position of the row's last update. The commit record comes after it.
+    /// The WAL position at the transaction's last write. The commit record comes after it.
     pub lsn: Option<u64>,
     session: Arc<tokio_postgres::Client>,
     reply: Arc<Mutex<CommitReply>>,

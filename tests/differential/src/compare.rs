@@ -1,8 +1,8 @@
 //! Runs a plan (a random sequence of operations) on the simulator's model of PostgreSQL and on real servers,
 //! and compares them after each operation. Shrinks a plan that shows a difference.
 //!
-//! The model and the servers agree as soon as one observation shows no difference. A difference that remains
-//! until the timeout is a failure.
+//! Each comparison polls the servers and passes as soon as they match the model. It fails if they still
+//! differ at the timeout.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -87,7 +87,7 @@ impl Comparison {
         Ok(self.run_within(plan, SHORT_TIMEOUT, &|_| ()).await?.is_some())
     }
 
-    /// Removes operations while a difference remains. Returns the shortest plan found and its difference.
+    /// Removes operations that the difference does not need. Returns the shortest plan and its difference.
     pub async fn shrink(&self, plan: &OperationPlan, found: String) -> Result<(OperationPlan, String)> {
         let (mut plan, mut found) = (plan.clone(), found);
         let until = Instant::now() + Duration::from_secs(300);

@@ -116,7 +116,7 @@ fn a_fast_stop() -> Vec<Operation> {
         write(2, 1),
         Stop { m: 0, fast: true },
         write(3, 1),
-        // Nothing is copied: both control files show the same timeline (P22).
+        // This rewind copies nothing, because both control files still show the same timeline (P22).
         Rewind { m: 0, from: 1 },
         StartStandby { m: 0, of: None },
     ]

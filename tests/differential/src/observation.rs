@@ -107,8 +107,8 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
-                // To reach a chosen timeline, a promotion jumps over those for which history files were
-                // planted. Ignore these empty timelines: whether the history lists them depends on timing.
+                // History files are written before a promotion to make it skip timelines. Ignore a skipped
+                // timeline, which ends where it begins: whether the history lists it depends on timing.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }
@@ -120,7 +120,7 @@ impl RealServers {
         Ok(seen)
     }
 
-    /// Records for each standby how many of the rows in this primary's WAL it has flushed.
+    /// Records how many of the table rows in server `m`'s WAL each of its standbys has flushed.
     fn record_flushed(
         &self,
         m: usize,
@@ -137,7 +137,7 @@ impl RealServers {
         for (name, position) in names.iter().zip(positions) {
             let same = |i: &ha::Incarnation| ha::types::application_name(*i) == *name;
             let Some(standby) = self.incarnations.iter().position(same) else { continue };
-            // WAL in flight would make the result of the next operation unpredictable.
+            // Report a standby that lags: WAL in flight would make the next operation's result unpredictable.
             if Some(position) < flushed {
                 in_flight.insert(standby);
             }

@@ -54,7 +54,7 @@ pub enum Operation {
     Cut { a: usize, b: usize },
     /// Restores the link between two servers.
     Mend { a: usize, b: usize },
-    /// Promotes a standby. First writes `above` history files, which make it skip that many timelines (P11).
+    /// Promotes a standby. History files written beforehand make it skip `above` timeline numbers (P11).
     Promote { m: usize, above: u32, names: WantedNames },
     /// Runs `pg_rewind`.
     Rewind { m: usize, from: usize },
@@ -116,7 +116,7 @@ impl fmt::Display for Operation {
     }
 }
 
-/// The modeled servers, and the history that the test needs to decide which operations are allowed.
+/// The modeled servers, and the facts about their past that decide which operations are allowed.
 #[derive(Debug)]
 pub struct Model {
     pub servers: ModelServers,
@@ -217,10 +217,10 @@ impl Model {
                     // lower timeline leaves a segment of the higher timeline behind, which an agent would
                     // mistake for unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
-                    // A server whose WAL ends before the fork needs no rewind. `pg_rewind` would run crash
-                    // recovery on it first, and so write a checkpoint.
+                    // A server whose WAL ends before the fork needs no rewind. Exclude it, because
+                    // `pg_rewind` would first run crash recovery on it, which writes a checkpoint.
                     && servers.diverges(*m, *from)
-                    // The copy cannot start without WAL that the source has not flushed yet.
+                    // The source must have flushed all its WAL, because the rewound copy needs it to start.
                     && servers.data(*from).is_some_and(|data| data.wal.flushed == data.wal.end())
                     && !self.fresh.contains(m)
                     && !servers.conflicts(*m, *from)

@@ -1,6 +1,6 @@
 //! Generates plans: random sequences of operations that are applied both to real PostgreSQL servers and to
-//! the simulator's model of them. When a failing plan is shortened, the operations that the model no longer
-//! allows are removed too.
+//! the simulator's model of them. When operations are removed to shorten a failing plan, later operations
+//! that depended on them are removed too.
 //!
 //! Commits, waits and broken streams are the most likely operations. A seed always gives the same plan.
 

@@ -1,8 +1,8 @@
 //! Runs real PostgreSQL servers and applies a plan (a random sequence of operations) to them, so that they
 //! can be compared with the simulator's model of PostgreSQL.
 //!
-//! An operation returns once PostgreSQL has certainly received it, and the module `observation` sees its
-//! effect later. The test must not treat the servers more gently than an agent would.
+//! An operation returns once PostgreSQL has certainly received it; the module `observation` checks its effect
+//! later. The test must not spare the servers anything that an agent would do to them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -184,8 +184,8 @@ impl RealServers {
             }
             Operation::Promote { m, above, names } => {
                 if *above > 0 {
-                    // Stop streaming first, as an agent does: the history files that `promote` writes contain
-                    // the end of this server's WAL, so the WAL must not grow any more (P11).
+                    // `promote` will write history files that record where this server's WAL ends. So stop
+                    // streaming first, as an agent does, to keep the WAL from growing (P11).
                     self.detach(*m, model.servers.is_paused(*m)).await?;
                 }
                 self.promote(*m, *above, named(names)).await?;
@@ -228,8 +228,8 @@ impl RealServers {
         self.server(on)?.execute(&format!("SELECT {function}({pid})")).await
     }
 
-    /// Stops streaming, as an agent does before an election (a seal). The startup process must reload the
-    /// empty `primary_conninfo` before the WAL receivers are terminated, or it could start a new one (P13).
+    /// Stops streaming, as an agent does for a seal. Before the WAL receivers are terminated, pausing replay
+    /// twice makes the startup process load the empty `primary_conninfo`, so it starts no new one (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();
@@ -262,8 +262,8 @@ impl RealServers {
             let planned = planted_files::plan(&wal, end.timeline, Timeline(target))?;
             planted_files::write(&wal, end, &planned)?;
             if above.is_multiple_of(2) {
-                // An agent reads the record again at this point. In half of the cases, simulate that delay,
-                // in which the startup process may find the new history files.
+                // Here an agent is delayed by rereading the record, and meanwhile the startup process may
+                // find the new history files. Simulate that delay in half of the cases.
                 tokio::time::sleep(TIMELINE_DISCOVERY_DELAY).await;
             }
         }

@@ -154,9 +154,9 @@ impl RealServer {
         send(self.checkpointer.take(), Signal::CONT);
     }
 
-    /// Terminates the WAL receivers with SIGTERM, as an agent does before an election (a seal).
-    /// `pg_terminate_backend` cannot terminate them, and the startup process, which normally does, may be
-    /// paused.
+    /// Terminates the WAL receivers with SIGTERM, as an agent does when it seals before an election.
+    /// `pg_terminate_backend` cannot terminate them. Normally the startup process terminates them, but it may
+    /// be paused.
     pub(crate) async fn end_receivers(&mut self) -> Result<()> {
         const QUERY: &str = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let start = Instant::now();

@@ -34,7 +34,7 @@ struct Arguments {
     /// How many sequences run concurrently.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// Only check that a fixed sequence finds each deliberate error that can be put into the model.
+    /// Only put each deliberate error into the model, and check that some fixed sequence detects it.
     #[arg(long)]
     misreadings: bool,
     /// Show a difference as it was found, without shrinking the sequence.

@@ -1,10 +1,10 @@
 //! Measures for each fault how long clients cannot write when the primary fails, and reports percentiles.
 //!
-//! Each fault is injected several times. Such a repetition fails if the epoch did not change as expected, the
-//! cluster did not recover fully by itself, or acknowledged rows were lost. The failure is recorded, and the
-//! benchmark continues. Each repetition is appended to a file as one line of JSON. Repetitions in the file
-//! are not measured again, so a long benchmark can be run in parts. The report and its pictures are made from
-//! that file alone.
+//! Each fault is injected several times, and each injection is a *repetition*. It fails if the epoch did not
+//! change as expected, the cluster did not recover fully by itself, or acknowledged rows were lost. A failure
+//! is recorded, and the benchmark continues. Each repetition is appended to a file as one line of JSON.
+//! Repetitions in the file are not measured again, so a long benchmark can be run in parts. The report and
+//! its pictures are made from that file alone.
 
 mod isolated;
 mod line;
@@ -64,10 +64,11 @@ pub(crate) struct Arguments {
     /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`.
     #[arg(long, default_value = "{}")]
     settings: String,
-    /// Changes an unrelated EndpointSlice every 500 ms during the measurement.
+    /// Changes an unrelated EndpointSlice every 500 ms, so that kube-proxy's rate limit applies.
     #[arg(long)]
     slice_changes: bool,
-    /// Adds transfers and list appends, which detect more anomalies than single rows, and polls every member.
+    /// Adds workloads that detect more anomalies than single-row writes (transfers and list appends), and
+    /// polls every member.
     #[arg(long)]
     more_clients: bool,
     /// Background load on the system.

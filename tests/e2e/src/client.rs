@@ -26,8 +26,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the client to compare many rows with the database.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between fresh connections, each of which makes one write. It limits the precision of measured
-/// gaps, but two cores cannot sustain a much higher rate.
+/// The interval between fresh connections, each of which makes one write. A shorter one would measure gaps
+/// more precisely, but two cores cannot sustain a much higher rate.
 const FRESH_INTERVAL: &str = "50ms";
 /// How many fresh connections may be open at once: enough to keep opening new ones at that interval even if
 /// each hangs for two seconds.
@@ -61,8 +61,8 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
-    /// Restarts the client with its node and keeps its logs. Use it with `only_kept`, because attempts on
-    /// fresh connections that are in flight when the node dies are not logged.
+    /// The client restarts when its node comes back, and keeps its logs. Use this with `only_kept`, because
+    /// attempts on fresh connections that are in flight when the node dies are not logged.
     pub(crate) returns: bool,
     /// Stores the password with one round of hashing, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
@@ -116,7 +116,7 @@ impl ClientPod {
         self.logs(world, &page).await
     }
 
-    /// Summarizes the logs of single rows, counting only attempts that ended between the two times.
+    /// Summarizes the logs of single-row inserts, counting only attempts that ended between `from` and `to`.
     pub(crate) async fn between(&self, world: &E2eWorld, from: u64, to: u64) -> Result<Vec<Judgement>> {
         let mut logs = self.logs(world, &format!("summary?from={from}&to={to}")).await?;
         logs.retain(Judgement::is_of_rows);
@@ -242,7 +242,7 @@ impl ClientPod {
         Ok(if address.contains(':') { format!("[{address}]:{PORT}") } else { format!("{address}:{PORT}") })
     }
 
-    /// Returns the raw logs of single rows: for each writer a header line, followed by its attempts.
+    /// Returns the raw logs of the single-row inserts: for each writer a header line, then its attempts.
     pub(crate) async fn log(&self, world: &E2eWorld) -> Result<String> {
         self.text(world, "log?workload=rows").await
     }

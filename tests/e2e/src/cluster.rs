@@ -21,7 +21,7 @@ pub(crate) const FORM_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout from the end of a fault until the cluster is whole.
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A wait, or a pause in a client's writes, that is longer than this means a hang, not a slow machine.
+/// Any longer wait or gap in a client's writes means a hang, not a slow machine.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(60);
 
 const MANAGER: &str = "matriarch-e2e";

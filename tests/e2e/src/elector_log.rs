@@ -83,7 +83,7 @@ impl ElectorLog {
         self.answers().remove(pod)?.pop().filter(|answer| answer.asked > recent)
     }
 
-    /// Returns how long after `since` the first pod got this name as an answer.
+    /// Returns the time from `since` until any pod was first told that `name` leads.
     pub(crate) fn time_until_named(&self, name: &str, since: u64) -> Result<Duration> {
         let all = self.answers();
         let times = all.values().flatten().filter(|answer| answer.asked >= since && answer.name == name);

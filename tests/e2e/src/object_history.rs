@@ -1,7 +1,7 @@
-//! Records every change of the members' pods, the record and `pgwrite`, in order.
+//! Logs, in order, every change of the members' pods, the record and the write Service `pgwrite`.
 //!
-//! The history shows whether `pgwrite` ever pointed to an address without a running pod of that UID (K3), and
-//! who led when a pod began to terminate. It uses watches, because polling would miss changes between two
+//! The history shows whether an endpoint of `pgwrite` ever matched no running pod by address and UID (K3),
+//! and who led when a pod began to terminate. It uses watches, because polling would miss changes between two
 //! reads. Changes are ordered by `resourceVersion`, which the API server counts across all objects.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Runs scenarios one after another, ends the faults that they leave, and prints the results.
+//! Runs scenarios one after another, ends any injected faults after each, and prints the results.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -48,7 +48,7 @@ pub(crate) struct Arguments {
 enum Benchmark {
     /// Measures how long clients cannot write when the primary fails.
     Failover(Box<bench::Arguments>),
-    /// Measures a backup against pgBackRest run by hand, and what archiving costs pgbench.
+    /// Compares a backup's speed with pgBackRest run by hand, and measures how much archiving slows pgbench.
     BackupSpeed(speed::Arguments),
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
             Err(error) => {
                 println!("FAIL  {:<20} {seconds:.1} s: {error:#}", scenario.name);
                 failed += 1;
-                // End the faults first, because the diagnostics need the API server.
+                // End the faults first: they may block the API server, which the diagnostics need.
                 if let Err(error) = faults::end_all(&world).await {
                     println!("      and ending the faults failed: {error:#}");
                 }
@@ -149,7 +149,7 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
     outcome
 }
 
-/// Waits for SIGINT or SIGTERM, so that the caller can end the faults and no node stays without power.
+/// Waits for SIGINT or SIGTERM. Catching them lets the caller end the faults, such as a node's power cut.
 async fn interrupted() -> &'static str {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,

@@ -8,7 +8,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A single check counts as failed after this time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The result of one check: the value, or why it is not there yet.
+/// The result of one check: `Ok(Ok(value))`, `Ok(Err(what was seen instead))`, or `Err` if the check failed.
 pub(crate) type Check<T> = Result<std::result::Result<T, String>>;
 
 /// Repeats `check` until it yields a value, and fails after `timeout`.

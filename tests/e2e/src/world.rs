@@ -22,7 +22,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
 
-/// Timeout of one API call. It is long because the test client may have to count many rows before it answers.
+/// Timeout of one API call. It is long because calls are also proxied to the test client's pod, which may
+/// have to count many rows before it answers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -36,7 +37,7 @@ pub(crate) struct E2eWorld {
     pub(crate) tree: PathBuf,
     /// Faults that must be ended before the next scenario.
     pub(crate) active_faults: RefCell<ActiveFaults>,
-    /// Periods in which something took longer than its target. The runner prints the members' logs for them.
+    /// When a measured step exceeded its target time. The runner prints the members' logs of these periods.
     pub(crate) slow_periods: RefCell<Vec<Range<Timestamp>>>,
     xtask: Option<PathBuf>,
     shared: RefCell<Option<Rc<Cluster>>>,
@@ -149,7 +150,7 @@ impl E2eWorld {
         self.xtask("rig", arguments).await
     }
 
-    /// Runs the simulator, such as `["--replay", "log.jsonl"]`.
+    /// Runs the simulator with arguments such as `["--replay", "log.jsonl"]`.
     pub(crate) async fn sim(&self, arguments: &[&str]) -> Result<String> {
         self.xtask("sim", arguments).await
     }

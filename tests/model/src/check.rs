@@ -28,7 +28,7 @@ pub struct SearchResult {
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.
     pub broken: Option<(&'static str, Vec<String>)>,
-    /// States that should be possible and were not reached.
+    /// The names of the `sometimes` properties that held in no state, although they should be reachable.
     pub unreached: Vec<&'static str>,
 }
 
@@ -118,9 +118,9 @@ pub fn transitions(bound: Bound) -> Transitions {
     observer.seen()
 }
 
-/// Searches all states within the bound, or until an invariant fails or about `most` steps are taken. The
-/// search is breadth first, which finds short paths to a violation. With `frugal` it is depth first, so that
-/// millions of states fit in memory.
+/// Searches all states within `bound`, but stops when an invariant fails or after about `most` steps. The
+/// search is breadth first, which finds short paths to a violation. If `frugal` is set, it is depth first, so
+/// that millions of states fit in memory.
 pub fn check(bound: Bound, most: Option<usize>, frugal: bool) -> SearchResult {
     let began = Instant::now();
     let model = ProtocolModel::new(bound);

@@ -33,8 +33,8 @@ struct Arguments {
     /// Stops after about this many steps. An incomplete search proves nothing.
     #[arg(long, value_name = "STEPS")]
     most: Option<usize>,
-    /// Searches depth first, with a tenth of the memory. Paths to a violation get long, and the depth is
-    /// meaningless.
+    /// Searches depth first, with a tenth of the memory. Paths to a violation get long, and the `depth`
+    /// column of the output is meaningless.
     #[arg(long)]
     frugal: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! The most important check uses the log `ModelState::relied`. It holds the WAL records that clients may rely
 //! on, because their commit was acknowledged or they were readable. Every later leader must have all of them
-//! (S1, S8). A violation is stored in the state in which it happens, and such a state has no successors.
+//! (S1, S8). A violation is stored in the `ModelState`, and the search does not continue from that state.
 
 use crate::action::SwapKind;
 use crate::log::ModelWal;
@@ -16,7 +16,7 @@ impl ModelState {
         self.broken.get_or_insert(rule);
     }
 
-    /// The members whose log starts with all records of `log`.
+    /// The members whose own log has `log` as a prefix.
     fn holders(&self, log: &ModelWal) -> MemberSet {
         MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
     }
@@ -146,8 +146,8 @@ impl ModelState {
         Some(stream.replied)
     }
 
-    /// Checks that enough standbys have flushed the commit, and that `names`, the primary's
-    /// `synchronous_standby_names`, is a recorded electorate (I1).
+    /// Checks I1 for a commit that ends at `end`. `names` is the primary's `synchronous_standby_names`:
+    /// enough of them must have flushed the commit, and on the leader they must be a recorded electorate.
     fn check_acknowledgment(&mut self, who: MemberIndex, end: u8, names: Quorum) {
         let member = self.members.of(who);
         let flushed = self.holders(&member.log.prefix(end));

@@ -5,9 +5,9 @@
 //! observations in the memory. The real decision follows an hour later in model time, when every timeout has
 //! expired.
 //!
-//! Some parts of the memory cannot be rebuilt this way, so the state holds them: the fence token of a won
-//! election, seal reports (a seal with the end of the log) that peers may remember, whether the log has
-//! diverged, and the log position at which `synchronous_standby_names` took effect.
+//! Some parts of the memory cannot be rebuilt this way, so the model's state holds them: the fence token of a
+//! won election; earlier seal reports (a seal with the end of the log), which peers may remember; whether the
+//! log has diverged; and the log position at which `synchronous_standby_names` took effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub struct OwnState {
     pub sealed: u8,
     pub last_epoch: u8,
     pub last_timeline: u8,
-    /// The timeline of the last record in the member's log.
+    /// The timeline at the end of the member's log.
     pub timeline: u8,
     /// The end of the member's log.
     pub end: u8,
@@ -154,8 +154,8 @@ impl Knowledge {
         memory
     }
 
-    /// Computes the member's announcement. A primary announces right after its last observation. Any other
-    /// member announces after an hour of silence from its peers, so it suspects the leader whenever it may.
+    /// Computes the member's announcement. A primary announces at hour 3, right after its last observation.
+    /// Any other member announces at hour 4 without hearing its peers, so it suspects the leader if it may.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };

@@ -4,8 +4,8 @@
 //! It runs `ha::decide`, the same code as the agent and the simulator, in a minimal environment. Where the
 //! model is not exact, it allows more behaviors than reality does:
 //!
-//! - There is no time. Each decision runs an hour after everything that the agent remembers, with
-//!   announcements that were either just heard or lost. So a member may suspect the leader at any moment, and
+//! - Timing is not modeled. At each decision, all that the agent remembers is at least an hour old, and
+//!   announcements were either just heard or lost. So a member may suspect the leader at any moment, and
 //!   safety cannot depend on a timeout ([`knowledge`]).
 //! - The agent's memory is rebuilt for each decision. The state holds only what cannot be rebuilt: proofs of
 //!   won elections, earlier seal reports, and the log position at which `synchronous_standby_names` took
@@ -14,8 +14,8 @@
 //!   changed, any peer may still remember the previous one (`outlived` in [`state`]).
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
 //!   never. An agent's copy of the record may stay outdated for any time.
-//! - Each action of a decision is a separate step. A seal and its report are one step, and so is a whole
-//!   rewind. Promotions, changes of `synchronous_standby_names` and streaming take several steps ([`step`]).
+//! - Each action of a decision is a separate step. A seal includes its report, and a rewind is atomic.
+//!   Promotions, changes of `synchronous_standby_names` and streaming take several steps ([`step`]).
 //! - Equivalent states are merged: versions of the record that no member knows are dropped, and WAL records
 //!   are renumbered.
 //!

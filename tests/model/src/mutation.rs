@@ -19,7 +19,7 @@ pub struct ModelMutation {
 }
 
 impl ModelMutation {
-    /// Returns the bound with the rule switched off.
+    /// Switches this mutation's rule off in `bound`, which holds the rules of a search as well as its limits.
     pub fn apply(&self, mut bound: Bound) -> Bound {
         (self.switch)(&mut bound.rules, &mut bound.world);
         bound
@@ -86,8 +86,8 @@ impl ModelMutation {
             name: "late-proof",
             what: "a late proof of a win is used although the winner has sealed itself against that epoch (I2)",
             bound: Some("two-three"),
-            // `WaitForProof` must be off too. It keeps a winner from sealing before the answer to its swap
-            // arrives, so this case would never occur.
+            // `WaitForProof` must be off too. Otherwise a winner would not seal before the answer to its swap
+            // (the proof) arrives, and the proof could never be late.
             switch: |r, _| *r = r.without(Rule::SealBindsToken).without(Rule::WaitForProof),
         },
         Self {

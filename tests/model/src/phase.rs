@@ -27,7 +27,7 @@ pub enum MemberPhase {
     Gated,
     /// A primary whose gate is open.
     Leading,
-    /// A primary that knows a record which names another member, or an earlier life of this member.
+    /// A primary whose newest known record names another member as leader, or an earlier life of this one.
     Deposed,
 }
 
@@ -51,7 +51,7 @@ pub enum ServerActivity {
 #[derive(Debug, Clone, Copy)]
 pub struct PhaseFacts {
     pub server: ServerActivity,
-    /// The seal in the member's promise.
+    /// The member's seal: it has promised to acknowledge nothing of an epoch below this one.
     pub sealed_below: u64,
     /// The epoch of the newest record that the member knows; 0 if it knows none.
     pub epoch: u64,

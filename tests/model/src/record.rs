@@ -1,8 +1,8 @@
 //! The model checker's compact form of the record on the Lease, and its conversion from and to `ha::Record`.
 //!
-//! It omits what no decision in the model depends on: nodes (each member has its own), UIDs, and the count
-//! and the epochs of past leaders' terms. It also omits terms that started no new timeline, because they
-//! change neither the timeline history nor the highest timeline.
+//! It omits what no decision in the model depends on: nodes (each member has its own), UIDs, the number of
+//! past terms, and their epochs. It also omits terms that started no new timeline, because they change
+//! neither the timeline history nor the highest timeline.
 
 use std::sync::Arc;
 

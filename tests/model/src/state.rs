@@ -114,7 +114,7 @@ pub struct ModelMember {
     pub stream: Option<ModelStream>,
     /// The record that the agent last read.
     pub known: Option<u8>,
-    /// The record that this agent has written successfully, until the API server's answer arrives.
+    /// The record that this agent has swapped in. Set only while the API server's answer is on its way.
     pub unanswered: Option<u8>,
     /// The proof of a successful write, until a promotion or start uses it.
     pub token: Option<Token>,
@@ -171,7 +171,7 @@ pub enum Violation {
     I11,
     S1S8,
     S4,
-    /// The bound needs longer logs or more timelines than the model can store. The protocol is not at fault.
+    /// The [`Bound`] allows longer logs or more timelines than the model can store. Not a protocol bug.
     Capacity,
 }
 
@@ -293,9 +293,9 @@ impl ModelState {
         self.renumber_log();
     }
 
-    /// Drops outdated seal reports that are too old to count in any future election. An agent with an older
-    /// record could still react to them, but only by sealing itself. No behavior is lost, because that agent
-    /// may seal at any time anyway.
+    /// Drops each `outlived` report that is too old to count in any future election. An agent that knows only
+    /// an older record could still react to the report, but only by sealing itself. It may seal at any time
+    /// anyway, so the model loses no behavior.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {

@@ -25,7 +25,7 @@ pub enum ModelStep {
     Receive(MemberIndex),
     /// A standby's reply reaches its primary.
     Reply(MemberIndex),
-    /// The connection of a standby ends, or its primary notices that it has ended.
+    /// A standby's connection ends or, if it has already ended, the primary notices that.
     Disconnect(MemberIndex),
     /// All processes of the primary have picked up the new `synchronous_standby_names`.
     NamesInForce(MemberIndex),
@@ -201,8 +201,8 @@ impl ProtocolModel {
 
     pub fn after(&self, state: &ModelState, step: &ModelStep) -> ModelState {
         let mut next = state.clone();
-        // If the step changes the member's seal report, peers may still remember the old one. The reports of
-        // other members cannot change, because each depends only on that member's own volume.
+        // If the step changes the member's seal report, keep the old one in `outlived`: peers may still rely
+        // on it. Other members' reports cannot change, because each depends only on its member's volume.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
         if next.broken.is_none() {

@@ -14,7 +14,7 @@ use sim::world::World;
 
 const DOCUMENT: &str = include_str!("../../../docs/protocol.md");
 
-/// Parses the edges of the first state diagram. An edge of a composite state counts for each inner state.
+/// Parses the first state diagram. An edge to or from a composite state becomes one edge per inner state.
 fn diagram_edges() -> BTreeSet<(String, String)> {
     let diagram = DOCUMENT
         .split("```mermaid\nstateDiagram-v2\n")

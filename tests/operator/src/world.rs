@@ -28,7 +28,7 @@ pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-ope
 /// One test's view of the API server.
 #[derive(Clone)]
 pub struct OperatorWorld {
-    /// API calls with administrator rights, unless the value came from [`Self::as_user`].
+    /// Makes API calls as administrator, or as another user in a view that [`Self::as_user`] returned.
     pub calls: Calls,
     pub namespace: String,
 }

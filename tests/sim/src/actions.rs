@@ -171,8 +171,8 @@ impl World {
         }
     }
 
-    /// Stores the won record in the promise. False if the agent's newest record no longer matches the fence
-    /// token.
+    /// Stores the record that makes this member the leader in its promise. Returns false if the agent's
+    /// newest record no longer matches the fence token.
     fn keep_won(&mut self, m: usize, fence: &FenceToken, timeline: Timeline) -> bool {
         let Some(member) = self.members.get_mut(m) else { return false };
         let Some(pod) = &member.pod else { return false };
@@ -228,12 +228,12 @@ impl World {
             return;
         }
         if let Some(data) = &mut member.data {
-            // Close the gate, or open read-only sessions could write right after the promotion (P21).
+            // Close the gate. Otherwise, read-only sessions could write right after the promotion (P21).
             data.gate_open = !close;
         }
         self.promote(m, timeline, names);
         if let Some(agent) = self.agent_mut(m, life) {
-            // Announce at once, so that the standbys can attach.
+            // Make the agent's next announcement due now, so that the standbys can attach.
             agent.announced = 0;
         }
         self.wake_agent(m);

@@ -33,8 +33,8 @@ impl World {
             return;
         }
         running.beat = now;
-        // The supervisor keeps the start time of the leader's lease for the next agent. In half of the cases,
-        // the previous agent died before it reported that time.
+        // In asynchronous mode, the supervisor tells a new agent when the leader's lease began. Drop that
+        // time in half of the cases, as if the previous agent had died before reporting it.
         let lease_from = running.lease_from.filter(|_| !Dice::new(self.seed ^ life).permille(500));
         // A running PostgreSQL may answer the new agent before or after the API server does.
         let runs = !matches!(running.state, PostgresState::Down);
@@ -258,7 +258,7 @@ impl World {
         }
     }
 
-    /// Reads the next transaction id, once after each start as a primary.
+    /// Sets `fence_xid`, once per run as a primary. A WAL position stands in for the next transaction id.
     fn read_fence_xid(&mut self, m: usize) {
         let now = self.now;
         let answers = |member: &&mut Member| member.pg_frozen.max(member.unanswered_until) <= now;

@@ -20,7 +20,7 @@ pub enum AgentRequest {
     Retract {
         boot: Boot,
     },
-    /// Label the pod of this boot, if it still exists (K18).
+    /// Label the pod of the life that `boot` identifies, if that pod still exists (K18).
     Label {
         boot: Boot,
         role: Role,
@@ -71,7 +71,7 @@ pub struct ApiServer {
     pub hidden: Option<Hidden>,
     /// The version of the empty Lease that the operator creates while it rebuilds a deleted record.
     pub place: Option<u64>,
-    /// The newest record, while a restored older one has replaced it.
+    /// The newest record, kept here while `record` holds a substitute, such as a restored backup.
     pub newest: Option<Record>,
     /// Backups of the record, with their versions.
     pub backups: Vec<(Record, u64)>,
@@ -86,11 +86,11 @@ pub struct ApiServer {
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// A restore raises `version`, but clients see the backup's old version. Maps the former to the latter.
+    /// Maps the raised `version` after each restore to the backup's old version, which clients see instead.
     pub restored: BTreeMap<u64, u64>,
     /// When the last backup was restored.
     pub restored_at: u64,
-    /// The write route: its epoch, and the boot that it points at.
+    /// The write route: its epoch, and the boot of the member that it points at.
     pub route: Option<(Epoch, Boot)>,
     pub labels: BTreeMap<Boot, Role>,
     pub down: bool,
@@ -117,7 +117,7 @@ impl ApiServer {
         self.version += 1;
     }
 
-    /// The `resourceVersion` that clients see. After a restore it is the old one.
+    /// The `resourceVersion` that clients see for `version`. For a restored backup, it is the backup's own.
     pub fn name(&self, version: u64) -> Version {
         Version(self.restored.get(&version).unwrap_or(&version).to_string())
     }

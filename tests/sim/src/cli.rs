@@ -65,8 +65,8 @@ struct Arguments {
     /// Inject no faults (L2, L3).
     #[arg(long)]
     calm: bool,
-    /// Use asynchronous mode. Checks for one primary at a time (A1), losses beyond `maxLag` (A2, A3), and
-    /// recovery.
+    /// Use asynchronous mode. Checks that there is one primary at a time (A1), that losses stay within
+    /// `maxLag` (A2, A3), and that the cluster recovers.
     #[arg(long)]
     asynchronous: bool,
     /// Inject these kinds of faults much more often.

@@ -30,7 +30,7 @@ pub enum Event {
     Wal { conn: u64, start: usize, records: Vec<SimWalRecord> },
     /// A standby's flush ends.
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
-    /// A walreceiver that lingered after its standby detached exits.
+    /// A walreceiver exits late, some time after its standby detached from the upstream.
     Hangup { conn: u64 },
     /// A standby's reply arrives at its primary.
     Reply { conn: u64, flushed: usize },
@@ -58,8 +58,8 @@ pub enum Event {
     Reconcile { copy: u64, again: bool },
     /// An operator process empties the write Service's endpoints if they are still those that it saw (K3).
     EmptyRoute { seen: (Epoch, Boot) },
-    /// An operator process gives up a volume in two steps (K14). First it checks that the record still equals
-    /// `seen`. Then, in an event without `seen`, it deletes the claim.
+    /// An operator process gives up a volume, in two events (K14). The first checks that the record still
+    /// equals `seen`. The second, whose `seen` is `None`, deletes the volume's claim.
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),
@@ -73,7 +73,7 @@ pub enum Event {
     CutApi { m: usize },
     /// A later part of a fault.
     FollowUp { part: FollowUp },
-    /// The frozen processes of this pod resume. `clock` is the node's time if its clock was stopped, too.
+    /// This pod's frozen processes resume. If the node's clock was frozen too, it resumes at `clock`.
     Thaw { m: usize, pod: Boot, clock: Option<Instant> },
     /// A standby's search for the end of its WAL finishes.
     Measured { m: usize, pg: u64, upstreams: u64 },
@@ -101,7 +101,7 @@ pub enum Event {
     Heal(Heal),
     /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
-    /// The kubelet's last liveness probe of a hanging PID 1.
+    /// The kubelet's last liveness probe, which restarts the container if PID 1 still hangs.
     Probed { m: usize, pod: u64 },
     /// A pod starts.
     PodStart { m: usize },

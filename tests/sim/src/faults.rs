@@ -323,8 +323,8 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Cuts one standby off from the leader, which all other members still hear. Usually only the direction
-    /// from the leader to the standby is cut.
+    /// Cuts one standby off from the leader, while all other members still hear the leader. Usually only the
+    /// direction from the leader to the standby is cut.
     fn isolate_from_leader(&mut self, _: usize) {
         let (m, both) = (self.any_member(), self.dice.permille(300));
         let Some(leader) = self.leader().filter(|leader| *leader != m) else { return };
@@ -337,7 +337,7 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Loses a volume only if all other members are healthy, because no protocol survives more loss (§3).
+    /// Loses a volume only if all other members are healthy. No protocol survives a greater data loss (§3).
     fn lose_volume(&mut self, m: usize) {
         if self.can_spare(m) {
             self.replace_volume(m);

@@ -69,7 +69,7 @@ pub struct Oracle {
     pub(crate) planned_at: Option<u64>,
     /// The volume that each incarnation was first seen on.
     volumes: BTreeMap<Incarnation, u64>,
-    /// When the API server or peers could last have confirmed to each running primary that it still leads.
+    /// Per running primary: the last time that the API server or peers could have confirmed that it leads.
     confirmed: BTreeMap<usize, authority::Confirmed>,
     /// The first WAL record that each life wrote after it last left recovery.
     first_records: BTreeMap<Boot, u64>,
@@ -90,7 +90,7 @@ impl World {
         self.check_cut_off_primaries();
     }
 
-    /// Checks that seals are durable and only grow. Also remembers the seals of lost volumes (I3).
+    /// Checks that seals are durable and only grow (I3). `oracle.seals` also keeps those of lost volumes.
     fn check_seals(&mut self) {
         let mut broken = None;
         for member in self.members.iter().filter(|member| !member.zombie) {
@@ -114,8 +114,8 @@ impl World {
         }
     }
 
-    /// Checks that two unfrozen primaries never both have open gates for longer than `settings.fence` plus 5%
-    /// and 2.5 s (I15).
+    /// Checks that no two unfrozen primaries have open gates at once for longer than `settings.fence` (after
+    /// which an unconfirmed leader stops itself) plus a margin of 5% and 2.5 s (I15).
     fn check_one_primary(&mut self) {
         let now = self.now;
         let open: BTreeSet<usize> = (0..self.members.len())
@@ -132,7 +132,7 @@ impl World {
         match &self.oracle.two_primaries_since {
             Some((known, since)) if *known == open => {
                 let fence = u64::try_from(self.settings.fence.as_nanos()).unwrap_or(u64::MAX);
-                // Where PID 1 hangs, the kubelet has to stop the primary.
+                // A frozen supervisor cannot stop its primary, so allow for the kubelet's liveness probe.
                 let hangs =
                     |m: &usize| self.members.get(*m).is_some_and(|member| member.supervisor_frozen > now);
                 let probe = if open.iter().any(hangs) { LIVENESS_TIMEOUT } else { 0 };
@@ -394,8 +394,8 @@ impl World {
 
     /// Checks that a restored record is not older than a record that any member uses (S4).
     ///
-    /// The last write may be lost if no member has learned of it, because such a write had no effect: its
-    /// writer got no response and did not act, and the members that sealed themselves stay sealed.
+    /// The restored record may lack the last write if no member has learned of that write. It then had no
+    /// effect: its writer got no response and did not act, and sealed members stay sealed.
     pub(crate) fn judge_rebuilt(&mut self, put_back: &ha::Record) {
         let newer = |member: &Member| {
             let kept = member.promise.last_record.as_ref();
@@ -500,9 +500,9 @@ impl World {
         }
     }
 
-    /// The member that holds the data of this record's leader; usually `m`, which sent the swap. But the
-    /// volume may have moved to another member before the request arrives, or the sender may run on with
-    /// newer data beside its member's new life.
+    /// The member that holds the data of this record's leader; usually `m`, which sent the swap. But before
+    /// the swap arrives, the volume may have moved to another member, or the sending life may have become a
+    /// zombie: it still runs, with newer data, beside its member's new life.
     fn holder(&self, m: usize, record: &ha::Record) -> usize {
         let Some(leader) = &record.leader else { return m };
         let holds = |member: &Member| member.promise.incarnation == leader.incarnation;

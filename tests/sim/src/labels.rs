@@ -31,7 +31,7 @@ impl World {
         })
     }
 
-    /// Labels the next pod, if this member leads, its gate is open, and the write route points at it.
+    /// Fixes one wrong label, if member `m` leads, its gate is open, and the write route points at it.
     pub(crate) fn label_next_pod(&mut self, m: usize, life: u64) {
         let Some(member) = self.members.get(m) else { return };
         let open = member.has_open_gate();
@@ -56,7 +56,7 @@ impl World {
         self.send_request(m, life, AgentRequest::Label { boot, role });
     }
 
-    /// The API server labels the pod of this boot, if it still exists.
+    /// The API server labels the pod that `boot` identifies, if that pod still exists.
     pub(crate) fn apply_label(&mut self, boot: Boot, role: Role) -> Response {
         if (0..self.member_count()).any(|m| self.pod_of(m) == Some(boot)) {
             self.api.labels.insert(boot, role);

@@ -1,4 +1,4 @@
-//! Models how the operator restores a lost record from the members' copies (`ha::lost_record`).
+//! Models how the operator restores a lost record from the members' copies of it (`ha::lost_record`).
 //!
 //! An operator process that finds the record missing first creates an empty Lease, which members do not
 //! accept as a record. It then asks every member that has a volume, evaluates the answers after a second, and
@@ -7,8 +7,8 @@
 //! may arrive late, twice, or after the record was deleted again. In the last case the Lease is a different
 //! object, so the write fails.
 //!
-//! A restored record must never be older than one that a member uses. `invariants.rs` checks that at the
-//! restore, and when a member learns late that it has won an election. See also
+//! A restored record must never be older than one that a member uses. `invariants.rs` checks this when the
+//! record is restored, and when a member learns late that it has won an election. See also
 //! `scenarios/record-rebuilt.txt`, and the entries `rebuild-…` in `mutation.rs`, each of which switches off
 //! one safeguard of the restore.
 
@@ -44,13 +44,13 @@ pub enum Rebuild {
     Judge { attempt: u64 },
     /// The operator sends the request that restores the record.
     Send { attempt: u64, record: Box<Record> },
-    /// That request arrives at the API server. It replaces the empty Lease of version `place`.
+    /// The restoring request arrives at the API server. `place` is the version of the empty Lease to replace.
     PutBack { place: Option<u64>, record: Box<Record> },
     /// The request that creates the empty Lease arrives at the API server.
     Reserve,
 }
 
-/// An attempt of one operator process (`copy`) to restore the record, with the answers so far.
+/// An attempt to restore the record, with the answers so far. `copy` identifies the operator process.
 #[derive(Debug)]
 pub(crate) struct RebuildAttempt {
     copy: u64,
@@ -62,7 +62,8 @@ pub(crate) struct RebuildAttempt {
 }
 
 impl World {
-    /// Reads the record, bypassing the cache. If it is missing, asks every member that has a volume.
+    /// Reads the record, bypassing the cache. If it is missing, creates the empty Lease or, once that exists,
+    /// asks every member that has a volume.
     pub(crate) fn restore_record_if_missing(&mut self, all: &mut Operators, copy: u64) {
         if self.api.hidden != Some(Hidden::Missing) {
             all.not_rebuilt = None;
@@ -128,7 +129,7 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// A member's answer, which comes from its last decision if that is recent enough.
+    /// A member's answer: what it knew at its agent's last decision. `None` if that decision is too old.
     fn answer_of(&self, m: usize) -> Option<Kept> {
         let agent = self.members.get(m)?.agent()?;
         if !self.world_rules.rebuild_closed {
@@ -148,8 +149,8 @@ impl World {
         if !self.world_rules.rebuild_with_all {
             assume_silent_members_know_nothing(&mut asked, &mut heard.answers);
         }
-        // `rebuilt` distinguishes current from former members. The simulator has no former members, so those
-        // that are not electable stand in for them.
+        // `rebuilt` distinguishes current members from those removed from the cluster (`former`). The
+        // simulator removes none, so it passes the non-electable members as `former`.
         let (members, former) = asked.into_iter().partition(|name| self.settings.electable.contains(name));
         match rebuilt(&members, &former, &heard.answers) {
             Ok(record) => {
@@ -160,8 +161,8 @@ impl World {
                 self.later(delay, Event::Rebuild(Rebuild::Send { attempt, record: Box::new(record) }));
             }
             Err(why) => {
-                // After the last fault, keep a known reason that needs a human. Do not replace it with
-                // `Silent` just because an answer came too late.
+                // Once the faults have ended (`calm`), a late answer must not turn a stored reason that needs
+                // a human into `Silent`, which `check_record_restored` reports as a violation.
                 let is_silence = |why: &NotRebuilt| matches!(why, NotRebuilt::Silent { .. });
                 let known = all.not_rebuilt.as_ref().is_some_and(|known| !is_silence(known));
                 if all.not_rebuilt.as_ref() != Some(&why) && !(known && is_silence(&why) && self.calm) {
@@ -229,7 +230,7 @@ impl World {
         self.on_record_restored();
     }
 
-    /// Checks that the operator has restored the record after the last fault, unless that needs a human (L1).
+    /// After the last fault, checks that the operator restored the record, unless that needs a human (L1).
     pub(crate) fn check_record_restored(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());

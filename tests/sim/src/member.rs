@@ -3,8 +3,8 @@
 //! **Clocks.** Each member has a `CLOCK_BOOTTIME` with its own offset and a rate of 0.9 to 1.1, which never
 //! goes back. After a suspend, the clock has jumped ahead. After a virtual machine was paused, the clock
 //! resumes where it stopped (`World::thaw`), which only quorum mode tolerates (§1.2). The wall clock is not
-//! modeled, because no decision uses it, so a fault that steps it has an effect only under the mutation
-//! (deliberate bug) `wall-clock`, which makes deadlines depend on it.
+//! modeled, because no decision uses it. The fault that steps the wall clock has an effect only under the
+//! mutation `wall-clock`, a deliberate bug that makes deadlines depend on that clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,8 @@ pub struct Data {
     pub signal: bool,
     /// The `hba_file` admits clients.
     pub gate_open: bool,
-    /// The timeline of the last common checkpoint after a rewind. The next start begins there and writes this
-    /// timeline to the control file.
+    /// Set by a rewind: the timeline of the last checkpoint in common with the source. The next start begins
+    /// at that checkpoint and writes this timeline to the control file.
     pub backup_label: Option<u32>,
     /// How long the checkpoint after a promotion takes, if a scenario says so (P22).
     pub late_checkpoint: Option<u64>,
@@ -112,7 +112,7 @@ pub struct PrimaryState {
     pub prepared: BTreeSet<Incarnation>,
     /// The end positions of the commits that wait for standbys.
     pub waiting: BTreeSet<usize>,
-    /// Clients can read everything up to this position. Commits with a cancelled wait are not counted.
+    /// Clients can read everything up to this position. A commit whose wait was cancelled does not raise it.
     pub visible: usize,
     /// A fast stop is under way.
     pub stopping: bool,
@@ -192,11 +192,11 @@ pub struct Agent {
     pub life: u64,
     pub memory: Memory,
     pub known: Option<SeenRecord>,
-    /// A slow disk is still writing the newest record to the promise.
+    /// The agent is still writing the newest record to the promise, because the disk is slow.
     pub keeping: bool,
     /// Why the record cannot be read.
     pub hidden: Option<Hidden>,
-    /// The id of the newest read that found the record unreadable.
+    /// The id of the newest read that set `hidden`. A record that an older read returns is ignored.
     pub hidden_by: u64,
     /// The time of the agent's last decision, and what the agent knew of the record then. The operator asks
     /// for this in order to restore a lost record.
@@ -251,7 +251,7 @@ pub struct Pod {
     /// Identifies this run of the supervisor.
     pub boot: Boot,
     pub agent: Option<Agent>,
-    /// When the agent was last alive. `u64::MAX` marks backends that outlived their postmaster.
+    /// When the agent was last alive. `u64::MAX` if only backends remain, which outlived their postmaster.
     pub beat: u64,
     /// Identifies this run of PostgreSQL.
     pub pg: u64,
@@ -282,7 +282,7 @@ pub struct Member {
     pub thawed: u64,
     /// The settings that have reached this member.
     pub settings: Settings,
-    /// The version of the object with these settings.
+    /// The version of `settings`. Older settings that arrive late are ignored.
     pub settings_version: u64,
     /// The claim was deleted, so the volume disappears when the pod ends.
     pub claim_deleted: bool,

@@ -33,7 +33,7 @@ pub enum Misreading {
     CrashLosesWaiting,
     /// A promoted server keeps streaming from the old primary.
     PromotionStreams,
-    /// A promotion takes the next timeline, whatever history files there are (P11).
+    /// A promotion takes the current timeline plus one, even if history files show higher ones (P11).
     NextTimeline,
     /// A start without `standby.signal` recovers to the newest timeline, not to the control file's (P24).
     NewestTimeline,
@@ -43,7 +43,7 @@ pub enum Misreading {
     StopSendsNothing,
     /// A standby's clean stop leaves the control file as it was.
     StopIsNoRestartpoint,
-    /// A rewind copies although the timelines are equal (P22).
+    /// A rewind copies data even if source and target are on the same timeline (P22).
     RewindCopies,
     /// A rewind keeps the history files that the agent wrote to choose the timeline of a promotion.
     RewindKeepsHistory,

@@ -1,7 +1,7 @@
 //! Mutations are deliberate bugs: each switches off one rule of the protocol, to show that the rule matters.
 //!
-//! For most rules, an invariant then fails in the simulation. The others only back up another rule, or reduce
-//! downtime or the number of elections.
+//! For most rules, an invariant then fails in the simulation. The remaining rules only duplicate another
+//! rule's protection, or reduce downtime or the number of elections.
 
 use ha::{Rule, Rules};
 
@@ -12,11 +12,11 @@ use crate::run::SeedKind;
 #[derive(Debug, Clone, Copy)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct WorldRules {
-    /// A seal stops the stream before it is reported (I2).
+    /// A standby stops streaming before it reports its seal (I2).
     pub seal_stops_stream: bool,
     /// A seal is on disk before it is reported (I3).
     pub seal_durable: bool,
-    /// The API server compares versions.
+    /// The API server refuses a write of the record that expects another version.
     pub compare_and_swap: bool,
     /// The new electorate's `synchronous_standby_names` are in effect before the promotion (I7).
     pub names_before_promotion: bool,
@@ -33,7 +33,7 @@ pub struct WorldRules {
     pub plant_timelines: bool,
     /// Those history files are removed if the promotion does not complete (P11).
     pub remove_planted: bool,
-    /// `standby.signal` is created before every start without a fence token (P24).
+    /// A member that has no fence token creates `standby.signal` before every start (P24).
     pub signal_before_start: bool,
     /// The gate is closed before every start and every promotion (P6, P21).
     pub close_gate: bool,
@@ -41,7 +41,7 @@ pub struct WorldRules {
     pub end_every_process: bool,
     /// A compare-and-swap expects the version of the record on which the decision was based.
     pub snapshot_version: bool,
-    /// A leader of an older epoch cannot move the write route, the EndpointSlice of `pgwrite` (S5).
+    /// A leader of an older epoch cannot change the write route (the EndpointSlice of `pgwrite`) (S5).
     pub route_guard: bool,
     /// The promise file notes a rewind before the rewind begins (§4 step 10).
     pub mark_rewinding: bool,
@@ -58,10 +58,10 @@ pub struct WorldRules {
     pub give_up_spare_only: bool,
     /// The operator reads the record once more before it gives up a volume (K14, S6).
     pub give_up_rereads: bool,
-    /// A lost record is restored only after all members have reported their copies of it (§2).
+    /// A lost record is restored only after all members have reported the record that they have stored (§2).
     pub rebuild_with_all: bool,
-    /// A member reports its copy of a lost record only after it has found the record missing itself, and
-    /// while it has no write pending (§2).
+    /// A member reports its stored record only after it has itself seen that the record is lost, and only
+    /// while none of its writes of the record is pending (§2).
     pub rebuild_closed: bool,
     /// The operator creates an empty Lease before it asks the members about a lost record, and restores the
     /// record only into that same Lease (§2).
@@ -115,13 +115,13 @@ impl Default for WorldRules {
 pub enum Serves {
     /// An invariant fails without the rule.
     Safety,
-    /// The rule of the named mutation gives the same protection, so an invariant fails only if both are off.
+    /// Names the mutation of another rule with the same protection. An invariant fails only if both are off.
     Redundancy(&'static str),
     /// Nothing is lost without the rule, but this cost rises.
     Progress(Cost),
 }
 
-/// A cost that a progress rule reduces.
+/// A cost that rises without a rule that serves [`Serves::Progress`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
     /// Time in which nothing is acknowledged.

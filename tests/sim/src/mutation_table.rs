@@ -64,7 +64,7 @@ impl Row {
     }
 }
 
-/// The number of the invariant that a violation names.
+/// The name of the violated invariant, such as `L1`.
 fn invariant(violation: &str) -> &str {
     violation.split(':').next().unwrap_or_default()
 }
@@ -170,8 +170,8 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // A mutation can name the faults that matter to it (`focus`). The simulator limits only runs with even
-    // seeds to those faults, so in that case skip the odd seeds.
+    // A mutation can name the faults that matter to it (`focus`). If it does, use only even seeds, because
+    // the simulator injects other faults, too, in runs with odd seeds.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));

@@ -1,4 +1,4 @@
-//! The simulated network: a link for each direction between two members, and their links to the API server.
+//! The simulated network: the links between members, and each member's link to the API server.
 
 use crate::dice::Dice;
 
@@ -27,7 +27,7 @@ pub struct Network {
     pub loss: u64,
     /// Per mille of announcements that are duplicated.
     pub twice: u64,
-    /// The maximum normal delay in milliseconds.
+    /// The maximum delay in milliseconds on every link, before the link's extra delay is added.
     pub delay: u64,
 }
 

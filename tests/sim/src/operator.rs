@@ -53,7 +53,7 @@ pub(crate) struct OperatorProcess {
 pub struct Operators {
     pub(crate) dice: Dice,
     pub(crate) copies: Vec<OperatorProcess>,
-    /// Attempts to restore a lost record, with the copies that the members have sent so far.
+    /// The attempts to restore a lost record, each with the members' answers so far.
     pub(crate) attempts: BTreeMap<u64, RebuildAttempt>,
     /// Why the last attempt to restore the record failed.
     pub(crate) not_rebuilt: Option<NotRebuilt>,
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Makes every operator process reconcile soon, as a watch event about a deletion does.
+    /// Makes every operator process reconcile soon, as if its watch had reported a deletion.
     pub(crate) fn wake_operators(&mut self) {
         let Some(all) = &mut self.operators else { return };
         let looks: Vec<(u64, u64)> =
@@ -184,8 +184,8 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// Writes the settings object. Each member sees it after a random delay. `first` can name one member and
-    /// its fixed delay.
+    /// Writes the settings object. Each member sees it after a random delay, except that `first`, a pair
+    /// (member, delay), sets the delay of one member.
     fn write_settings(&mut self, all: &mut Operators, settings: Rc<Settings>, first: Option<(usize, u64)>) {
         all.settings = settings;
         all.version += 1;
@@ -349,8 +349,9 @@ impl World {
         })
     }
 
-    /// Gives up a volume in two calls. The first checks that the record still equals `seen`. The second has
-    /// no `seen` and deletes the claim by its UID. The member then starts elsewhere with an empty volume.
+    /// Runs twice to give up a volume. The first run checks that the record still equals `seen`, and
+    /// schedules the second without `seen`. That run deletes the volume claim by its UID. The member then
+    /// starts elsewhere with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
         if self.api.down || !same || !self.is_node_lost(m) {

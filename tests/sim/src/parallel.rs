@@ -1,10 +1,10 @@
-//! Runs numbered jobs on all cores, and returns their results in order.
+//! Runs numbered tasks in parallel, and returns their results in order.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Runs `work` for each number in `0..count`, until `enough` accepts a result. Returns the results sorted by
-/// number, and the CPU time of all threads in seconds.
+/// Runs `work` on `jobs` threads for each number in `0..count`, and stops early once `enough` returns true
+/// for a result. Returns the results sorted by number, and the CPU time of all threads in seconds.
 pub fn all<T: Send>(
     jobs: usize,
     count: u64,

@@ -154,11 +154,12 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Leaves recovery: the first record of this start is written and flushed locally.
+    /// Leaves recovery: writes the first WAL record of this start, with the id `record`, and flushes it.
     fn become_primary(&mut self, m: usize, record: u64, timeline: u32, names: Names) {
         let Some(member) = self.members.get_mut(m) else { return };
         let (epoch, id) = (member.promise.last_epoch, member.id());
-        // The next transaction id is usually read at once, but the first session after a start may be slow.
+        // The agent usually reads `fence_xid` (the next transaction id) at once, but its first session after
+        // a start may be slow.
         let mut dice = Dice::new(self.seed ^ record);
         let late = !self.calm && dice.permille(200);
         let fence_read_at = self.now + if late { dice.millis(5, 400) } else { 0 };
@@ -237,7 +238,7 @@ impl World {
             // A deliberate bug: the position where replay is stalled counts as the end of the log (P8).
             end = data.wal.position_of(replayed);
         } else if !read {
-            // The driver ends sessions that hold up replay, and resumes a paused one.
+            // The driver may end the stall: it ends sessions that hold up replay, and resumes paused replay.
             if let Some(standby) = member.standby_mut().filter(|_| hurried) {
                 standby.stall = None;
             }
@@ -291,9 +292,9 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Before a promotion, the agent writes ("plants") history files to make PostgreSQL skip their timelines.
-    /// This removes those of a promotion that never finished. It runs before every start and every change of
-    /// upstream (P11).
+    /// Removes the history files left by an unfinished promotion. The agent writes ("plants") such files
+    /// before a promotion to make PostgreSQL skip their timelines. The removal runs before every start and
+    /// every change of upstream (P11).
     pub fn clear_planted(&mut self, m: usize) {
         let remove = self.world_rules.remove_planted;
         let Some(member) = self.members.get_mut(m) else { return };

@@ -1,8 +1,8 @@
 //! Models how members learn of the record through watches and reads, and store it in their promise.
 //!
-//! A watch may lag or skip events. Once a read has shown that the record is gone, the agent ignores the
-//! content of watch events. A slow disk delays storing the record, so an agent that restarts meanwhile knows
-//! only an older one. That matters when a deleted record is restored from what the members know.
+//! A watch may lag or skip events. Once a read has shown that the record is gone, a watch event only triggers
+//! another read. A slow disk delays storing the record, so an agent that restarts meanwhile knows only an
+//! older record. That matters when a deleted record is restored from what the members know.
 
 use std::rc::Rc;
 
@@ -37,7 +37,7 @@ impl World {
         let clock = member.clock(now);
         let Some(agent) = member.agent_mut(life) else { return };
         if hidden || agent.hidden.is_some() {
-            // Treat the event only as a hint that something changed, and read the record.
+            // The record is missing or tampered with. Ignore the event's content and read the record.
             agent.asked = 0;
             self.wake_agent(m);
             return;
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// Stores the newest record that the member has seen in its promise (§2).
+    /// Writes `record`, the newest that the member has seen, to the member's promise (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
         // A slow disk delays the write. If the agent still runs after the delay, it writes the newest record

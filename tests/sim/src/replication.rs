@@ -48,8 +48,8 @@ impl World {
         if paused {
             return;
         }
-        // A real standby connects to an IP address, which does not lead to a new pod with the same name. So
-        // find the upstream by its boot.
+        // Find the upstream by its boot, not its name: a real standby connects to an IP address, and so does
+        // not reach a new pod with the same name.
         let life = |other: &Member| other.boot() == Some(upstream.boot);
         let p = self.members.iter().position(life);
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };

@@ -23,8 +23,8 @@ const SETTLING: u64 = 5 * SECOND;
 /// How long the settled cluster must go without a write to the API server (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// A run can focus on some faults (`SeedKind::focus`), each of which then gets this relative frequency. The
-/// frequencies of the other faults add up to about 500.
+/// The weight of each fault in `SeedKind::focus` when the next fault is drawn. The weights of the other
+/// faults add up to about 500.
 const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
@@ -38,8 +38,8 @@ pub struct SeedOutcome {
     pub elections: u64,
     pub epochs: u64,
     /// The cluster needs a human, so L1 is not checked. Either every copy but the leader's is half-rewound,
-    /// or the newest copy was lost with a leader that may still be running, or every copy lacks more than an
-    /// asynchronous failover may lose (§1, §2, §4 step 10).
+    /// or a leader that may still be running was lost together with the newest copy, or every copy is too far
+    /// behind for an asynchronous failover (§1, §2, §4 step 10).
     pub waits_for_human: bool,
     pub forced: u64,
     /// The number of WAL records that clients relied on and that were lost in forced promotions.

@@ -2,9 +2,9 @@
 //!
 //! A scenario file has comments (`#`), commands (`>`), and after each command its output. The runner
 //! regenerates the whole file from its comments and commands. The simulated cluster has no random faults. The
-//! simulation stops at the first violated invariant, unless a command such as `past I13` lets it continue to
-//! show the resulting loss. `until` waits for a condition, `expect` checks it, and `always` checks it
-//! throughout a period (`scenario/claims.rs`).
+//! simulation stops at the first violated invariant. The command `past I13` lets it continue past a violation
+//! of I13, to show the resulting loss. `until` waits for a condition, `expect` checks it, and `always` checks
+//! it throughout a period (`scenario/claims.rs`).
 
 mod claims;
 
@@ -268,7 +268,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
-        // A human confirms that the old life of a leader that moved to another node has ended.
+        // The leader has moved to another node, and a human confirms that its old life has ended.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {

@@ -35,8 +35,8 @@ impl World {
         Some(to)
     }
 
-    /// The upstream from which a rewound directory gets the WAL that makes it consistent. This is the
-    /// recorded leader, provided that it is on the timeline that the directory was rewound to.
+    /// The upstream from which a rewound data directory gets the WAL that makes it consistent: the leader, if
+    /// it is on the timeline that the directory was rewound to and the member's promise allows its epoch.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;
@@ -95,12 +95,12 @@ impl World {
     }
 }
 
-/// How many records the last common checkpoint lies before the fork of two logs.
+/// The number of WAL records between the last common checkpoint of two logs and the point where they fork.
 const CHECKPOINT_DISTANCE: usize = 5;
 
 impl Data {
-    /// `pg_rewind` of this stopped directory to a running primary's. It does nothing while both control files
-    /// show the same timeline, whatever the logs hold (P22).
+    /// Models `pg_rewind` of this stopped server's directory. `source` is the directory of a running primary.
+    /// Does nothing while both control files show the same timeline, even if the logs differ (P22).
     pub(crate) fn rewind_to(&mut self, source: &Self) {
         if self.control == source.control {
             return;
@@ -118,7 +118,7 @@ impl Data {
         // The directory needs WAL up to the source's insert position, and must stream the unflushed part.
         self.consistent_at = source.wal.end();
         self.control = source.control;
-        // `pg_rewind` copies all of `pg_wal`, including history files that were planted for a promotion.
+        // `pg_rewind` copies all of `pg_wal`, including history files that the agent wrote for a promotion.
         self.planted.clone_from(&source.planted);
     }
 

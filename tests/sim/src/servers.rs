@@ -53,7 +53,7 @@ pub struct ServerObservation {
     pub control: u32,
     /// Rows that a new session reads.
     pub rows: BTreeSet<u32>,
-    /// Each former timeline, and how many of the rows were written before its end.
+    /// Each former timeline, and how many of `rows` were written before that timeline ended.
     pub history: Vec<(u32, usize)>,
     /// The index of the upstream.
     pub streams_from: Option<usize>,
@@ -65,7 +65,7 @@ pub struct ServerObservation {
 struct Transaction {
     server: usize,
     life: u64,
-    /// The end of its commit record.
+    /// The WAL position at which its commit record ends. `None` while the transaction is open.
     at: Option<usize>,
     ended: Option<Outcome>,
 }
@@ -139,8 +139,8 @@ impl ModelServers {
         let life = member.pg_life().unwrap_or(0);
         // This WAL record stays unflushed until the next commit.
         self.write_other(m);
-        // Do not advance time: the stream to a frozen standby would time out, and the commit that follows
-        // would not be sent to it.
+        // Do not call `settle`: the stream to a frozen standby would time out meanwhile, and that standby
+        // would not be sent the commit that follows.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 
@@ -233,7 +233,7 @@ impl ModelServers {
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
-            // The names take effect only when the checkpointer has read them (P5).
+            // Only the checkpointer puts names into effect (P5). This voids the queued `NamesInForce` event.
             if let Some(primary) = self.world.primary_mut(m) {
                 primary.changes += 1;
             }
@@ -272,7 +272,7 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Starts a stopped directory without `standby.signal`, with these names.
+    /// Starts a stopped server without `standby.signal`, with `names` as `synchronous_standby_names`.
     pub fn start_primary(&mut self, m: usize, names: Names) {
         let newest = self.misreads(Misreading::NewestTimeline);
         let control = newest || self.data(m).is_some_and(|data| data.control == data.wal.timeline().0);
@@ -282,7 +282,7 @@ impl ModelServers {
         if control {
             self.world.start_postgres(m, Some(names));
         } else {
-            // Without `standby.signal`, the server recovers along the control file's older timeline (P24).
+            // The control file's timeline is older than the WAL's, and crash recovery follows it (P24).
             self.world.start_postgres(m, None);
             self.settle();
             self.world.set_names(m, names);
@@ -334,7 +334,7 @@ impl ModelServers {
         self.world.net.passes(a, b)
     }
 
-    /// Promotes a standby after writing history files that make it skip `above` timelines (P11).
+    /// Promotes a standby after writing history files that make it skip timelines; `above` is how many (P11).
     pub fn promote(&mut self, m: usize, above: u32, names: Names) {
         let Some(timeline) = self.data(m).map(|data| data.wal.timeline().0 + 1 + above) else { return };
         self.world.plant(m, Timeline(timeline));
@@ -342,7 +342,7 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Rewinds a stopped directory to a running primary's.
+    /// Rewinds the stopped server `m`, with the running primary `from` as the source.
     pub fn rewind(&mut self, m: usize, from: usize) {
         let Some(source) = self.data(from).cloned() else { return };
         let (copies, keeps) =
@@ -391,7 +391,7 @@ impl ModelServers {
         let Some(member) = self.world.members.get_mut(m) else { return };
         if freeze {
             member.pg_frozen = now + FREEZE_TIME;
-            // Stay below the replication timeout, so that the next WAL is still sent to this server.
+            // Advance by less than the replication timeout, so that this server is still sent the next WAL.
             self.run_until(now + SECOND);
         } else {
             let end = member.pg_frozen;
@@ -509,7 +509,7 @@ impl ModelServers {
     }
 
     fn run_until(&mut self, end: u64) {
-        // A keepalive for a nonexistent stream advances the time even if no other event is queued.
+        // Queue a dummy event (a keepalive for no stream), so that time reaches `end` without other events.
         self.world.queue.push(end, Event::Keepalive { conn: u64::MAX });
         let everybody: Vec<Incarnation> = (0..self.count()).map(|m| self.incarnation(m)).collect();
         while self.world.now < end && self.world.step() {

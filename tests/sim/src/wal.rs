@@ -69,7 +69,8 @@ impl Wal {
         low
     }
 
-    /// Whether a standby with this log can stream from `upstream`. PostgreSQL compares only timelines.
+    /// Whether a standby with this log can stream from `upstream`. Like PostgreSQL, this compares only the
+    /// timelines of the records, not their content.
     pub fn attaches_to(&self, upstream: &Self) -> bool {
         self.end() <= upstream.flushed
             && self.records.iter().zip(&upstream.records).all(|(one, two)| one.timeline == two.timeline)

@@ -20,8 +20,8 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// Each kind of fault in `FAULTS` gets a random weight. This many kinds at the start of the list draw it from
-/// the main random generator, and the rest from a separate one (see `weights`).
+/// How many kinds of fault, from the start of `FAULTS`, draw their random weight from the main generator. The
+/// rest use a separate one (see `weights`).
 const FIRST_FAULTS: usize = 19;
 
 /// A scenario's transcript shows the trace lines that contain one of these texts.
@@ -58,7 +58,7 @@ pub struct World {
     pub rules: Rules,
     /// The same for rules of the driver, the operator and PostgreSQL.
     pub world_rules: WorldRules,
-    /// An error in the model of PostgreSQL, to test whether the comparison with real servers finds it.
+    /// A deliberate error in the model of PostgreSQL, to test that the comparison with real servers finds it.
     pub misreading: Option<Misreading>,
     pub oracle: Oracle,
     /// Print the trace to stdout.
@@ -82,7 +82,7 @@ pub struct World {
     pub skip: BTreeSet<u64>,
     /// Agents keep their decision logs.
     pub logs: bool,
-    /// `notes` collects a scenario's transcript, not only faults.
+    /// Whether `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`, instead of only faults.
     pub transcript: bool,
     /// The collected trace lines, if collecting is on.
     pub notes: Option<RefCell<Vec<String>>>,
@@ -95,7 +95,7 @@ pub struct World {
     pub(crate) slow_names: BTreeSet<usize>,
     /// The two members that run on each other's volume.
     pub(crate) mixed_up: Option<(usize, usize)>,
-    /// The standby that does not see the leader's lease renewals until it seals itself.
+    /// The standby from which a fault hides the leader's lease renewals. The fault ends when it seals itself.
     pub(crate) blind: Option<usize>,
     /// A member whose agent was killed. It will be cut off as soon as its new agent has read the record.
     pub(crate) forgetful: Option<usize>,
@@ -264,7 +264,7 @@ impl World {
         self.members.get_mut(m)?.pod.as_mut()
     }
 
-    /// Member `m`'s running agent, if its run has the id `life`.
+    /// Member `m`'s agent, if it still runs. `life` is the id of one agent process, not of the member's life.
     pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
         self.members.get_mut(m)?.agent_mut(life)
     }
@@ -277,7 +277,7 @@ impl World {
         self.members.get_mut(m)?.standby_mut()
     }
 
-    /// Member `m`, unless the run `pg` of its PostgreSQL has ended.
+    /// Member `m`, if the PostgreSQL process with the id `pg` is still its current one.
     pub(crate) fn member_with_pg(&mut self, m: usize, pg: u64) -> Option<&mut Member> {
         self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg))
     }
@@ -500,7 +500,7 @@ impl World {
         self.later(250 * MS, Event::Supervise { m, pod });
     }
 
-    /// Ends the pod at once. With `power`, WAL that was not flushed is lost, too.
+    /// Ends the pod at once. `power` simulates a power failure, which may also lose unflushed WAL.
     pub fn kill_pod(&mut self, m: usize, power: bool) {
         // Backends that outlived their postmaster end with the pod. Their WAL stays on the volume.
         self.end_zombies_beside(m);

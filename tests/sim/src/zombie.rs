@@ -19,9 +19,9 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Lets this member's primary run on as a zombie: with its agent if the pod was deleted by force
-    /// (`whole_pod`), without the agent if only the postmaster died. Returns the zombie's index, or `None` if
-    /// the member is not a primary.
+    /// Turns this member's primary into a zombie. With `whole_pod` (a force-deleted pod), the agent goes with
+    /// the zombie. Otherwise only the postmaster died, and the agent stays with the member. Returns the
+    /// zombie's index, or `None` if the member is not a primary.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -51,7 +51,7 @@ impl World {
             pod.beat = u64::MAX;
         }
         if let Some(agent) = &mut pod.agent {
-            // Queued events name the old index and no longer reach this agent, so reset its actions.
+            // The agent moves to index `z`, so events queued for `m` no longer reach it. Reset its actions.
             agent.busy = None;
             agent.doing.clear();
             agent.next_tick = self.now;
@@ -133,7 +133,7 @@ impl World {
         self.kill_postgres(z);
     }
 
-    /// Copies the WAL that surviving backends wrote into their member's log, because in reality both share
+    /// Gives the member the WAL that its zombie's backends wrote, because in reality member and zombie share
     /// one directory. Does nothing if a new server has started since.
     pub(crate) fn merge_zombie_log(&mut self, z: usize) {
         let Some(zombie) = self.members.get(z).filter(|zombie| zombie.pod.is_some()) else { return };
@@ -168,8 +168,8 @@ impl World {
         }
     }
 
-    /// Lets a server that starts while old backends still run find their WAL. This happens only if the
-    /// simulation has switched off `end_every_process`, the rule that the driver ends them first.
+    /// Gives a starting server the WAL of the old backends that still run in its pod. Called only if
+    /// `end_every_process` is switched off, the rule that the driver ends those backends before a start.
     pub fn start_over_zombies(&mut self, m: usize) {
         for z in self.zombies_beside(m) {
             self.merge_zombie_log(z);

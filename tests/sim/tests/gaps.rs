@@ -1,4 +1,4 @@
-//! Measures how long no commit is acknowledged after the leader fails in a simulation with no other faults.
+//! Measures the gap between acknowledged commits when the leader fails in a simulation with no other faults.
 //! Fails if the protocol itself causes a stall, such as a retry with a long pause or two members that wait
 //! for each other.
 //!
@@ -60,8 +60,8 @@ fn until(world: &mut World, seed: u64, what: &str, done: impl Fn(&World) -> bool
     }
 }
 
-/// The longest gap between acknowledgements, in nanoseconds, when `fault` follows `restarts` restarts of the
-/// leader.
+/// Restarts the leader's pod `restarts` times, then injects `fault`. Returns the longest gap between
+/// acknowledgements around that last fault, in nanoseconds.
 fn gap(seed: u64, fault: LeaderFault, restarts: u64) -> u64 {
     let mut world = World::quiet(3, seed, Rules::default(), WorldRules::default());
     let mut longest = 0;
@@ -75,7 +75,8 @@ fn gap(seed: u64, fault: LeaderFault, restarts: u64) -> u64 {
         fault.make(&mut world, leader);
         longest = 0;
         let mut last = world.oracle.acknowledged_at;
-        // Commits in flight may still be acknowledged after the fault, before the gap begins.
+        // Wait for an acknowledgement at least 1 s after the fault. Earlier ones may be of commits that were
+        // already in flight, and so may come before the gap.
         while world.now < broken + 5 * SECOND || world.oracle.acknowledged_at < broken + SECOND {
             assert!(
                 world.now < broken + 120 * SECOND && world.step(),

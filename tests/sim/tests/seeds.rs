@@ -18,8 +18,8 @@ fn faults_break_no_invariant() {
 }
 
 /// Seeds that once exposed a bug. The first is also kept as the scenario `former-leader-acknowledges-late`,
-/// because a change to the simulator changes what a seed does. In the second, a leader raises its epoch while
-/// its pod is force-deleted. In the third, a leader removes the WAL that a rewound member needs. In the
+/// because a change to the simulator changes what a seed does. In the second seed, a leader raises its epoch
+/// while its pod is force-deleted. In the third, a leader removes the WAL that a rewound member needs. In the
 /// fourth, a user restores an old record while the leader's node is gone.
 const FAILED_ONCE: [u64; 4] = [772_977, 1_797_942_928, 7412, 2463];
 

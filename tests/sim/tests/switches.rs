@@ -1,5 +1,5 @@
-//! Tests that the simulator, which can switch off rules of the protocol, contains the text `MARK`. The build
-//! of the images searches released programs for that text, to make sure that they have no such switches.
+//! Every program that can switch off rules of the protocol must contain the text `ha::rules::MARK`, because
+//! the image build searches for it to reject such programs. This test checks that the simulator contains it.
 
 #[test]
 fn the_simulator_has_the_mark_of_switchable_rules() {

@@ -35,7 +35,7 @@ fn files(cell: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Every scenario and the traps that its first comment names.
+/// Maps each scenario's file name to the traps that the comment at the top of the file cites.
 fn scenarios() -> BTreeMap<String, BTreeSet<String>> {
     // Cargo runs tests in the package's directory.
     let folder = std::fs::read_dir(Path::new("scenarios")).expect("scenarios");

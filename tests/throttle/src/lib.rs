@@ -47,7 +47,7 @@ impl Throttle {
             }
             signal(pid, Signal::CONT);
             if let Some(processors) = unpinned {
-                // The process may have ended.
+                // Ignore a failure, because the process may have ended.
                 let _ = sched_setaffinity(Pid::from_raw(pid), &processors);
             }
         });

@@ -38,7 +38,7 @@ pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     out.parent().map_or(Ok(()), std::fs::create_dir_all).context("making a directory for the lines")?;
     let lines = OpenOptions::new().create(true).read(true).append(true).open(&out);
     let lines = lines.with_context(|| format!("opening {}", out.display()))?;
-    // The program runs in the image's file system and cannot see the host's, so it gets the results file as
-    // standard input.
+    // The program runs in the image's file system and cannot open the results file by path. So it gets the
+    // open file as its standard input, which it reads and appends to.
     super::run_program(servers.runner()?.arg(program).arg("overhead").args(&wanted.options).stdin(lines))
 }

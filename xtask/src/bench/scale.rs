@@ -9,7 +9,7 @@ use crate::checkout;
 use crate::images;
 use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 
-/// Starts the control plane if necessary, and measures. Resumes an interrupted series.
+/// Starts the control plane if necessary, and runs the benchmark. An interrupted run is resumed.
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     let offline = arguments.iter().any(|it| super::OFFLINE_OPTIONS.contains(&it.as_str()));
     let programs = images::programs("release", &["matriarch-bench"])?;

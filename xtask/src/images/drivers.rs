@@ -1,8 +1,8 @@
-//! The image with a small program for every PostgreSQL client library (driver) that the connection Secret
-//! must work with.
+//! Builds an image with one small test program per PostgreSQL client library (driver). The cluster's
+//! connection Secret must work with each of these drivers.
 //!
-//! The programs are in `tests/drivers`, with a lock file for each language. The build checks their types and
-//! adds them to the members' image, which has psql. `cargo xtask test e2e drivers` runs them.
+//! The programs are in `tests/drivers`, with a lock file for each language. The build type-checks them and
+//! adds them to a copy of the members' image, which has psql. `cargo xtask test e2e drivers` runs them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -63,7 +63,7 @@ fn finishing_hooks() -> [String; 2] {
     ]
 }
 
-/// Creates the image's virtual environment. The host's Python can do this, because wheels are only unpacked.
+/// Creates the image's virtual environment on the host. The host's pip will do, as it only unpacks wheels.
 fn install(environment: &Path) -> Result<()> {
     let library = environment.join(format!("lib/python{PYTHON}/site-packages"));
     let programs = environment.join("bin");

@@ -1,8 +1,8 @@
 //! Bundles pgBackRest for the agent's image, with everything that it needs to run in any PostgreSQL image.
 //!
-//! The packages come from the Debian suite whose pgBackRest supports all our major versions, and apt checks
-//! their signatures. That suite keeps only one version, so we require a minimum instead of pinning one. The
-//! bill of materials names the version that was used.
+//! The packages come from Debian's `SUITE`, whose pgBackRest supports all our PostgreSQL major versions. apt
+//! checks their signatures. The suite keeps only one pgBackRest version, so we require a minimum version
+//! instead of pinning one. The bill of materials names the version that was used.
 //!
 //! Images such as Alpine have another C library, so the bundle includes the libraries and their loader. The
 //! program is patched to find them in the directory to which the init container copies the bundle.

@@ -52,8 +52,8 @@ pub(crate) fn ensure(cache: &Cache, profile: &str, products: &[&Product]) -> Res
 
 /// Builds all programs of the products and those in `more`, and returns their directory.
 pub(crate) fn programs(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    // Always build all programs. For a subset, cargo would enable other features of shared dependencies, and
-    // recompile them whenever the subset changes.
+    // Always build all programs. For a subset, cargo would enable different features of shared dependencies,
+    // and recompile those dependencies whenever the subset changes.
     let programs = all_programs();
     let directory = build(profile, &programs)?;
     for program in programs {
@@ -88,8 +88,8 @@ impl Product {
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache)).transpose()?;
         let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
         let bill = sbom::with_packages(&sbom::document(self.file, &programs, &all_programs())?, packages)?;
-        // The cache key also changes with the programs and packages, because the bill of materials contains
-        // their hashes.
+        // The bill of materials contains the hashes of the programs and packages, so the cache key changes
+        // whenever they do.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
         cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
             std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))

@@ -34,8 +34,8 @@ struct DependencyTree {
     dependencies: BTreeMap<Crate, BTreeSet<Crate>>,
 }
 
-/// Returns the document for an image with `programs`. `all` names every package of the same cargo build,
-/// because together they determine the features of shared dependencies.
+/// Returns the bill of materials of an image that contains `programs`. `all` names every package built in the
+/// same cargo command, because together they determine the features of shared dependencies.
 pub(super) fn document(image: &str, programs: &[ShippedProgram<'_>], all: &[&str]) -> Result<String> {
     let mut cargo = checkout::cargo(["tree", "--locked", "--target", TARGET, "--edges=normal,no-proc-macro"]);
     cargo
@@ -189,8 +189,8 @@ mod tests {
         components.iter().map(|component| component["name"].as_str().unwrap()).collect()
     }
 
-    /// Checks the rules of CycloneDX directly. A validator crate would enable features of shared
-    /// dependencies, and so cause another build of the entire workspace.
+    /// Checks the CycloneDX rules without a validator crate, which would enable more features in shared
+    /// dependencies and so cause another build of the entire workspace.
     #[test]
     fn a_document_is_valid() {
         let programs = ["matriarch-agent", "matriarch-operator"];

@@ -1,8 +1,8 @@
 //! Delays or refuses the requests that pods send to the API server.
 //!
-//! Their connections are redirected to a relay in the control plane's network. The relay terminates TLS with
-//! the API server's certificate, and forwards each request with the pod's own token. Nodes and administrators
-//! still reach the API server directly.
+//! The pods' connections are redirected to a relay in the control plane's network. The relay terminates TLS
+//! with the API server's certificate, and forwards each request with the pod's own token. Nodes and
+//! administrators still reach the API server directly.
 //!
 //! A connection carries only one request, so that the relay does not have to find the end of a response.
 

@@ -32,7 +32,7 @@ pub(crate) fn run(
     containerd: &Path,
 ) -> Result<std::convert::Infallible> {
     ensure!(std::process::id() == 1, "only the first process of a node boots it");
-    // PID 0 stands for the process that writes to `cgroup.procs`, whichever PID namespace it is in.
+    // `join` writes the PID to `cgroup.procs`, where 0 means the calling process, in any PID namespace.
     cgroup::join(&host_cgroup(), 0)?;
     mount_file_systems(layout, node)?;
     rustix::system::sethostname(node.name().as_bytes()).context("naming the node")?;

@@ -21,7 +21,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// All components, in the order in which they start.
 const COMPONENTS: [&str; 7] =
     ["relay", "etcd", "apiserver", "controller-manager", "scheduler", "coredns", "provisioner"];
-/// A rig without nodes runs only this many of [`COMPONENTS`], because the rest only serve pods.
+/// How many of the first [`COMPONENTS`] a rig without nodes runs. The rest are needed only for pods.
 const WITHOUT_NODES: usize = 4;
 
 pub(crate) fn components(setup: &Setup) -> &'static [&'static str] {
@@ -136,8 +136,8 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
         .to_string(),
     )?;
     // Enable the admission plugin that checks owner references, as OpenShift does. Leave it off in a rig
-    // without nodes, which tests our admission policies: the plugin would refuse some requests before the
-    // policies see them.
+    // without nodes. Our admission policies are tested on such a rig, and the plugin would refuse some
+    // requests before the policies see them.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
     Ok(vec![
         text(&programs.kube),

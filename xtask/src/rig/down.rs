@@ -1,5 +1,5 @@
-//! Removes the rig: first its processes, then namespaces, control groups, mounts and files. Processes are
-//! found by the identity that was saved at their start, by control group or network namespace, never by name.
+//! Removes the rig: first its processes, then namespaces, control groups, mounts and files. A process is
+//! found by the identity saved at its start, by its control group or by its network namespace, never by name.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -18,7 +18,7 @@ pub(crate) const API_PORT: u16 = 6443;
 pub(crate) const RELAY_PORT: u16 = 16443;
 /// The directory of the volumes, as a node sees it in its own /run.
 pub(crate) const VOLUMES_IN_NODE: &str = "/run/volumes";
-/// Limited by the address plan and by the size of the machine.
+/// Limited by the IP ranges in [`super::addresses`] and by the size of the machine.
 pub(crate) const MAX_NODES: u8 = 20;
 
 /// The name of the default rig.
@@ -103,7 +103,7 @@ impl std::str::FromStr for RigNode {
     }
 }
 
-/// The options of `up`, and whether the start was completed.
+/// The options given to `cargo xtask rig up`, and whether the start was completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) nodes: u8,

@@ -27,8 +27,8 @@ pub(crate) fn ours() -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
-/// By default, a bridge takes the lowest MAC address of its cables. Killing that cable's node would change
-/// the address, and cut the other nodes off from the control plane until their neighbor entries expire.
+/// A fixed MAC address. By default, a bridge takes the lowest one among its cables, so killing a node could
+/// change it and cut the other nodes off from the control plane until their neighbor entries expire.
 const BRIDGE_MAC: &str = "02:6d:61:74:72:01";
 
 pub(crate) fn create_control(stack: Stack) -> Result<()> {

@@ -159,7 +159,7 @@ oom_score = 0
 }
 
 fn kubelet(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String> {
-    // All nodes share the memory of one machine. Each offers an equal share of 90% and reserves the rest.
+    // The nodes split 90% of the machine's memory equally. Each kubelet reserves all but its own share.
     let total = rustix::system::sysinfo().totalram as u64;
     let reserved = total - total / 10 * 9 / u64::from(setup.nodes);
     ensure!(reserved < total, "this machine is too small");

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
 use super::net;
 
-/// Only an unreachable server hits this timeout, because the kernel accepts connections for a suspended one.
+/// Only an unreachable API server hits this timeout: if it is merely suspended, the kernel still accepts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts and relays connections until the process is killed.

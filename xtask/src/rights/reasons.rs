@@ -1,5 +1,5 @@
-//! The reason for each RBAC rule, and what else restricts the right. An entry is looked up by resources and
-//! verbs, so adding a verb to a rule forces a review of its entry.
+//! The reason for each RBAC rule, and any restrictions on it beyond RBAC. An entry is looked up by resources
+//! and verbs, so adding a verb to a rule forces a review of its entry.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Justification {

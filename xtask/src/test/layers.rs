@@ -14,7 +14,7 @@ use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
 use crate::workspace::{self, TestProgram};
 use crate::{command, differential, end_to_end, images, servers, tidy};
 
-/// How many simulator runs, each from a fixed seed, the layer `sim` makes. `cargo xtask sim` can run more.
+/// The number of fixed seeds that the layer `sim` runs. `cargo xtask sim` can run more.
 const SEEDS: &str = "2000";
 
 const ASYNCHRONOUS_SEEDS: &str = "1000";
@@ -58,9 +58,9 @@ pub(super) fn unit() -> Result<Counts> {
     Ok(counts)
 }
 
-/// Runs the protocol's simulator and model checker, and the elector's simulator. Each runs twice: normally it
-/// must find no violation. With `--mutations`, which switches off the algorithm's rules one at a time, it
-/// must find one.
+/// Runs the protocol's simulator and model checker, and the elector's simulator. With all rules of the
+/// algorithm in force, each must find no violation. With `--mutations`, which switches off the rules one at a
+/// time, each must find a violation.
 pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
     if let Some(repetitions) = repetitions {
         return repeat_sim(repetitions);
@@ -90,7 +90,7 @@ pub(super) fn sim(repetitions: Option<Range<u64>>) -> Result<Counts> {
 const REPEATED_SEEDS: u64 = 400;
 
 const ASYNCHRONOUS_REPEATED_SEEDS: u64 = 100;
-/// How many seeds a repetition tries for each rule that is switched off, until one fails.
+/// The most seeds that one repetition of [`repeat_sim`] tries per mutation to find a violation.
 const MUTATION_SEEDS: u64 = 3000;
 
 /// Repeats a smaller form of [`sim`], each time with new seeds, to find what fails only once in fifty runs.
@@ -205,7 +205,7 @@ pub(super) fn operator(all: bool, names: &[String]) -> Result<Counts> {
     Ok(counts)
 }
 
-/// Compiles this selection, which must have exactly one test program.
+/// Compiles a test program. `selection` holds arguments of `cargo test` that must select exactly one.
 fn compile_test(selection: &[&str]) -> Result<TestProgram> {
     workspace::tests(selection)?.pop().with_context(|| format!("cargo built no test for {selection:?}"))
 }
@@ -289,8 +289,8 @@ pub(super) fn e2e(names: &[String], all: bool, keep: bool, from: &str) -> Result
 const RARE_IMAGES: [(&str, &[&str]); 2] =
     [("drivers", &["drivers", "drivers-pools"]), ("clouds", &["backup-stores"])];
 
-/// Whether the arguments `names` and `all` select one of `scenarios`. Valid only for scenarios that do not
-/// run by default (in CI).
+/// Whether the arguments `names` and `all` select one of `scenarios`. Do not pass scenarios that run by
+/// default, as in CI: this assumes that a run with neither argument selects none of `scenarios`.
 fn is_any_chosen(scenarios: &[&str], names: &[String], all: bool) -> bool {
     let is_named = |scenario: &&str| names.iter().any(|name| scenario.contains(name.as_str()));
     if names.is_empty() { all } else { scenarios.iter().any(is_named) }

@@ -1,7 +1,7 @@
 //! Checks the workspace's dependencies with `cargo deny` and the rules in `deny.toml`.
 //!
-//! Licenses, sources and bans need only Cargo.lock. The database of vulnerabilities is on GitHub, which not
-//! every machine can reach. If it cannot be fetched, the check for advisories prints a note and passes.
+//! The checks of licenses, sources and bans need only Cargo.lock. The check of security advisories needs a
+//! database on GitHub, which not every machine can reach. Without it, that check prints a note and passes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -121,7 +121,7 @@ fn finding(reported: &Value) -> Option<String> {
     let list = |name: &str| fields[name].as_array().map(Vec::as_slice).unwrap_or_default();
     let name = &list("graphs").first()?["Krate"];
     let (name, version) = (name["name"].as_str()?, name["version"].as_str()?);
-    // A label quotes a license, a source or a reason. Skip the labels that only repeat the crate's name.
+    // The error's `labels` quote a license, a source or a reason. Skip those that repeat the crate's name.
     let labels = list("labels").iter().filter_map(|label| label["span"].as_str());
     let labels = labels.filter(|span| !span.starts_with(name));
     let notes = list("notes").iter().filter_map(Value::as_str);
@@ -185,8 +185,8 @@ mod tests {
             ),
         );
         let real = program().unwrap().display().to_string();
-        // Let `install` write the script. If this process opened it for writing, a child that another test
-        // forks could inherit the descriptor, and running the script would fail with `ETXTBSY`.
+        // Write the wrapper script with install(1). If this process opened it for writing, a child forked by
+        // another test could inherit the descriptor, and running the script would fail with `ETXTBSY`.
         let program = directory.path().join("deny");
         let mut install = command::command("install", ["--mode=755", "/dev/stdin"]);
         let script = format!("#!/bin/sh\nGIT_CONFIG_GLOBAL={root}/git exec {real} \"$@\"\n");

@@ -1,9 +1,9 @@
 //! Acts are operations on PostgreSQL: each module carries out one protocol action or maintenance task.
 //!
 //! Every act checks its precondition again just before its irreversible step, and flushes a change of the
-//! promise file before anything depends on that change. An act may be cancelled at any await, so it marks a
-//! value as unknown in [`super::server_facts`] before it starts to change that value. Repeating a successful
-//! act changes nothing.
+//! promise file before anything depends on that change. An act may be cancelled at any await, so before it
+//! changes something in PostgreSQL, it marks the matching fact in [`super::server_facts`] as unknown.
+//! Repeating a successful act changes nothing.
 
 pub(super) mod checkpoint_before_stop;
 mod checks;

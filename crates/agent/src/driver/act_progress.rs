@@ -1,7 +1,7 @@
 //! Tracks the progress of long acts, such as a clone, for `/status`, the readiness message and the log.
 //!
-//! Code that waits for PostgreSQL's processes records their progress here, and uses the same samples to
-//! detect stalls (`Context::sample_server_work`).
+//! While the agent waits for PostgreSQL's processes, `Context::sample_server_work` measures their progress
+//! and records it here. The same measurements are used to detect stalls.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -22,7 +22,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// The kind of work that runs in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SlotAct {
-    /// Actions that the protocol has decided, named after the first of them.
+    /// A list of actions that the protocol has decided, identified by the kind of the first action.
     Protocol(ServerActionKind),
     Upkeep(Upkeep),
 }
@@ -223,7 +223,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
     }
 }
 
-/// The urgency of an act; 0 if it has no actions, like every maintenance task except a restart.
+/// The highest urgency among an act's actions. Maintenance tasks other than a restart have none, and get 0.
 fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,
@@ -246,7 +246,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
     actions.iter().map(urgency).max().unwrap_or(0)
 }
 
-/// Whether `first` makes a running action obsolete, such as `Follow` with another upstream.
+/// Whether the first action of a new act makes a running one obsolete, as `Follow` with a new upstream does.
 fn supersedes(first: &ServerAction, running: &[ServerAction]) -> bool {
     running.iter().any(|old| {
         old != first

@@ -31,7 +31,7 @@ pub(crate) struct Archiving {
     /// is on the pod's in-memory volume, so that no copy of the data volume contains the credentials.
     pub(super) directory: PathBuf,
     pub(super) duty: watch::Sender<Duty>,
-    /// Empty unless this member leads. Receivers are also notified whenever a repository has received a file.
+    /// The repositories to push to; empty unless this member leads. Also signals each pushed file.
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
@@ -63,8 +63,8 @@ impl Archiving {
             return Ok(ArchiveMode::Off);
         }
         if bootstrap != Bootstrap::Member {
-            // On a new data directory, PostgreSQL first runs only briefly. Hold the WAL back, so that the
-            // following stop does not wait for the archive.
+            // On a new data directory, PostgreSQL first runs only briefly. Archive nothing in that run, so
+            // that its shutdown does not wait for the archive.
             return Ok(ArchiveMode::Held);
         }
         let quoted = |path: &Path| {
@@ -131,8 +131,8 @@ impl Archiving {
             (Some(epoch), Some(timeline)) if said.condition == Condition::Leading => {
                 Duty::Push { epoch, timeline }
             }
-            // The load of a backup may make the agent's probe of PostgreSQL time out. Keep the duty then,
-            // because losing it would end the backup.
+            // The condition is `Unknown` if the probe of PostgreSQL times out, as it may under a backup's
+            // load. Keep pushing then, because a change of duty would abort the backup.
             _ if said.condition == Condition::Unknown
                 && matches!(*self.duty.borrow(), Duty::Push { epoch, .. } if epoch == said.record_epoch) =>
             {

@@ -1,11 +1,11 @@
 //! Archives the write-ahead log and makes backups, while this member leads.
 //!
 //! Every member runs with `archive_mode = always` and keeps each finished segment until it is in the archive,
-//! because a standby may take over before the old leader has archived everything (B3). Only the leader
-//! pushes. It tells the standbys how far the archive reaches, and only then do they release their copies.
+//! because a standby may take over before the old leader has archived everything (B3). Only the leader pushes
+//! segments to the archive. The standbys release theirs only once it reports them as archived.
 //!
-//! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL may fill only a
-//! share of the volume, and only a leader that stops without a successor waits for the archive, briefly (B5).
+//! Archiving must never prevent a start, a stop, a promotion or a write. So unarchived WAL may fill only part
+//! of the volume. A leader waits for the archive only if it stops without a successor, and only briefly (B5).
 //!
 //! Each backup repository has its own tasks, so that an unreachable repository does not delay the others.
 

@@ -35,7 +35,7 @@ pub(crate) use credentials::PasswordSecrets;
 /// late. That is acceptable because certificates are renewed long before they expire.
 const SECRET_WATCH_PERIOD: Duration = Duration::from_secs(300);
 
-/// How long new settings wait for the first read of a Secret that they name.
+/// How long `hba_secret` waits for the first read of a Secret that new settings name.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The newest usable configuration.
@@ -43,11 +43,11 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct ClusterConfig {
     /// The last usable settings.
     pub(crate) settings: Option<Arc<MemberSettings>>,
-    /// The version of the managed roles and databases. `None` if the cluster has none.
+    /// A digest of the roles and databases that the agent must manage. `None` if the cluster has none.
     pub(crate) databases: Option<String>,
     /// The backups that PostgresBackup resources request.
     pub(crate) backup_requests: Vec<BackupRequest>,
-    /// Why newer settings cannot be used, if there are any.
+    /// Why the newest settings cannot be used. `None` if they can.
     pub(crate) settings_refused: Option<String>,
     /// Whether the server's certificate and key are installed.
     pub(crate) server_ready: bool,

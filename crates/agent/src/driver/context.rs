@@ -1,5 +1,5 @@
-//! The state that the main loop, the probe (which observes PostgreSQL) and all acts (operations on
-//! PostgreSQL) share.
+//! The state shared by the main loop, the probe (which observes PostgreSQL) and all acts (operations on
+//! PostgreSQL).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -61,8 +61,8 @@ pub(crate) struct Context {
     pub(crate) probe_now: Notify,
     /// The user's part of PostgreSQL's configuration.
     pub(crate) parameters: Parameters,
-    /// The run of PostgreSQL (`ServerFacts::run`) in which the roles' passwords were last compared with their
-    /// Secrets, and the Secrets at that time.
+    /// The last comparison of the roles' passwords with their Secrets: the run of PostgreSQL in which it
+    /// happened (`ServerFacts::run`), and the Secrets that it used.
     pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     pub(crate) databases: ManagedDatabases,
     pub(crate) archiving: Archiving,
@@ -266,8 +266,8 @@ impl Context {
         Some(postgres::settings::WalRetention::of_volume(size, volume.room, *self.known_segment_size.get()?))
     }
 
-    /// Returns the members that `pg_hba.conf` admits for replication: this member, the members whose slot and
-    /// role exist, the peers, and all members in the record.
+    /// Returns the members that `pg_hba.conf` admits for replication: this member, those whose replication
+    /// slot and database role exist on this server, the peers, and all members in the record.
     pub(crate) fn replicating_members(&self) -> BTreeSet<Incarnation> {
         let mut members = self.server_facts.get().prepared;
         members.insert(self.promise.get().incarnation);

@@ -11,8 +11,8 @@ use crate::control::Exit;
 use crate::postmaster::PostmasterState;
 
 const CRASH_LOOP_EXITS: u32 = 3;
-/// A crash loop is no longer reported this long after the last exit: the cause may have been fixed, and the
-/// member may be unready only because of a long replay.
+/// How long after the last exit a crash loop is still reported. After that, the cause may have been fixed,
+/// and the member may be unready only because of a long replay.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl CrashLoop {
             self.has_run = true;
             return None;
         };
-        // A postmaster that the agent stops exits with 0, or by a signal.
+        // Count only non-zero exit codes: a stop by the agent ends with code 0 or with a signal.
         let (true, Some(exit @ Exit::Code(1..))) = (std::mem::take(&mut self.has_run), last) else {
             return None;
         };

@@ -14,7 +14,7 @@ pub(super) struct ReportedEvents {
 }
 
 impl ReportedEvents {
-    /// Sends an Event when PostgreSQL refuses the parameters, and again when its reason changes.
+    /// Sends an Event when PostgreSQL refuses its configuration parameters, and again when `why` changes.
     pub(super) fn report_refused_parameters(
         &mut self,
         event_sender: &EventSender,

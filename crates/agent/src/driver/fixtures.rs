@@ -20,7 +20,7 @@ pub(crate) fn seconds(seconds: u64) -> Instant {
     millis(seconds * 1000)
 }
 
-/// Minimal settings. `more` is appended to the JSON object, so it starts with a comma unless it is empty.
+/// Minimal settings. `more` is JSON text with further fields. It must be empty or start with a comma.
 pub(crate) fn settings(more: &str) -> MemberSettings {
     let text = format!(
         r#"{{"format": 1, "generation": 1, "version": 17,

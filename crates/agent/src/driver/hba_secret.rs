@@ -68,7 +68,7 @@ fn option_path(directory: &Path, secret: &str, option: &Reference) -> PathBuf {
     directory.join(secret).join(option.to_string())
 }
 
-/// Returns the user's lines with each secret option replaced by a reference to its file in `directory`.
+/// Returns the user's lines, with each option that uses the Secret replaced by its path in `directory`.
 pub(super) fn lines_with_options(
     user_settings: &PostgresSettings,
     directory: &Path,
@@ -91,7 +91,7 @@ pub(super) fn write_options(
 ) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();
     for (index, line) in user_settings.hba.iter().enumerate() {
-        // A malformed line is not added to `problems`, because `parse_user_parameters` reports it.
+        // A malformed line fails the call. It is not added to `problems`: `parse_user_parameters` reports it.
         for option in HbaLine::new(line)?.references()? {
             let values: Result<Vec<&str>, String> =
                 option.keys.iter().map(|key| secret.value(key, &option)).collect();

@@ -30,7 +30,8 @@ pub(crate) struct InitSql {
 }
 
 impl InitAttempt {
-    /// Whether this attempt used the same settings as `wanted`, apart from ConfigMap and Secret contents.
+    /// Whether the settings that affect initialisation are the same in this attempt and in `wanted`. The
+    /// contents of the ConfigMaps and Secrets that they name are not compared.
     pub(crate) fn is_for(&self, wanted: &MemberSettings) -> bool {
         let previous = &self.settings;
         let source = (&previous.backup, &previous.restore) == (&wanted.backup, &wanted.restore);

@@ -43,9 +43,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
             if !is_standby && changed.iter().any(|name| name == "synchronous_standby_names") {
-                // Mark the names as unknown, so that the leader sets and verifies them again. Rewriting the
-                // file is not enough: after an empty value, commits wait for standbys only once every process
-                // has reloaded (§4 step 7a).
+                // Mark the standby names as unknown, so that this leader sets and verifies them again.
+                // Rewriting the file is not enough: if the value was empty, commits wait for standbys again
+                // only once every process has reloaded (§4 step 7a).
                 context.server_facts.update(|facts| facts.names = Names::Unknown);
             }
             settings.write_protocol(&context.layout).await?;
@@ -66,8 +66,9 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
-        // Some parameters must be at least as high on a standby as on the primary, and the primary has
-        // lowered them. Reconfigure this standby, which uses the lower values after its next restart (P19).
+        // The floors are the primary's values of parameters that must not be lower on a standby. The primary
+        // has lowered them. Clearing `given` reconfigures this standby, which uses the lower values after its
+        // next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
     let lowered_durability = if is_standby {

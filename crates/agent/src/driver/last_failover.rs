@@ -1,7 +1,7 @@
 //! Measures the last failover or switchover on the new leader, for `status.lastFailover`.
 //!
-//! The measurement begins when the former leader was last heard, reported that its PostgreSQL had ended, or
-//! announced a switchover. It ends when the new leader's gate opens.
+//! The measurement begins at the former leader's last message, at its report that its PostgreSQL has ended,
+//! or at its announcement of a switchover. It ends when the new leader's gate opens.
 //!
 //! In quorum mode, where commits wait for standbys, nothing is lost. In asynchronous mode and after a forced
 //! promotion, the former leader may have written WAL beyond the point where the new timeline forks. The loss

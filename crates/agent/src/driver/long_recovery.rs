@@ -27,8 +27,8 @@ impl LongRecovery {
         let advances = match postgres {
             // A clone, a rewind and a start fail when they stall, so they count as progress while they run.
             Postgres::Busy { .. } | Postgres::Starting => true,
-            // A standby that streams but rejects connections only waits for a transaction on the leader to
-            // end (P29), so it has not stalled.
+            // A streaming standby that rejects connections has not stalled. It is just waiting for a
+            // transaction on the leader to end (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
             Postgres::Standby(standby) => {
                 // If the agent cannot connect to the standby, `received` holds the replay position from the

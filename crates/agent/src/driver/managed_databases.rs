@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 
-/// The pause after an incomplete attempt, and the shortest pause before a change is applied.
+/// The time between attempts if the last one was incomplete or something has changed since.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after PostgreSQL has refused an object. Retries are needed because the agent does not notice
 /// when a user fixes the cause by SQL.
@@ -19,8 +19,8 @@ pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
 #[derive(Debug, Default)]
 struct LastAttempt {
-    /// The run of PostgreSQL (`ServerFacts::run`) and the version of the wanted objects that the attempt was
-    /// made for. `None` unless it tried every object.
+    /// What the attempt was made for: the run of PostgreSQL (`ServerFacts::run`) and the version of the
+    /// wanted objects. `None` unless the attempt tried every object.
     complete_for: Option<(u64, String)>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,

@@ -15,7 +15,8 @@ pub(crate) struct VolumeSizes {
 }
 
 impl VolumeSizes {
-    /// Ignores changes of up to 10% from `known`, because each new WAL limit makes PostgreSQL reload.
+    /// Keeps each `known` value unless the new one differs by over 10%, because each new WAL limit makes
+    /// PostgreSQL reload.
     fn without_small_changes(self, known: Self) -> Self {
         let steady = |now: u64, known: u64| if now.abs_diff(known) > known / 10 { now } else { known };
         Self { size: steady(self.size, known.size), room: steady(self.room, known.room) }

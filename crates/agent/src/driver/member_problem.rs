@@ -55,8 +55,8 @@ impl LastingProblem {
     }
 }
 
-/// Extends the problem of each standby that rejects connections with its cause: open transactions that only
-/// the leader can see (P29).
+/// If a standby rejects connections, appends the cause to its problem text. The cause is open transactions
+/// that only the leader can see (P29).
 pub(crate) fn explain_rejected_connections(
     view: &View,
     found: &Findings,

@@ -26,7 +26,7 @@ const VALIDATE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct ParameterState {
     /// The last values that PostgreSQL accepted.
     pub(crate) accepted: Option<PostgresSettings>,
-    /// The last values that PostgreSQL has run with in full, with no restart pending.
+    /// The last values that were all in effect in a running server, with none waiting for a restart.
     pub(crate) proved: Option<PostgresSettings>,
     /// The last values that PostgreSQL refused, with its messages.
     pub(crate) refused: Option<(PostgresSettings, Vec<String>)>,
@@ -60,7 +60,7 @@ impl ParameterState {
     }
 }
 
-/// Holds the [`ParameterState`]. The values that must survive a restart are also stored beside PGDATA.
+/// Holds the [`ParameterState`]. `accepted` and `proved` are also stored beside PGDATA, to survive a restart.
 #[derive(Debug)]
 pub(crate) struct Parameters {
     state: Mutex<ParameterState>,
@@ -156,8 +156,8 @@ impl Parameters {
         let in_effect = self.get().accepted;
         let secret = match &wanted.hba_secret {
             None => None,
-            // These `pg_hba.conf` lines are already in effect, so do not wait for the Secret. They keep their
-            // current options until it has been read.
+            // The wanted `pg_hba.conf` lines are already in effect, so do not wait for the Secret. The lines
+            // keep their current options until the Secret has been read.
             Some(_) if in_effect.as_ref() == Some(wanted) => cluster_config.get().hba_secret,
             Some(name) => match cluster_config.hba_secret(name).await {
                 Ok(secret) => Some(secret),

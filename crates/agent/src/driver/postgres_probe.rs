@@ -26,8 +26,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// If a running server does not answer in time, the last result stays valid for this long, because a busy
-/// server has not changed its role. This is shorter than the default of `failover.fence`.
+/// How long the last result stays valid while a running server does not answer in time: the server is then
+/// assumed to be busy, with its role unchanged. This is shorter than the default of `failover.fence`.
 const MAX_RESULT_AGE: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -124,8 +124,8 @@ async fn wait_for_end_of_stream(stream: Option<&(i32, ProcessHandle)>) {
     }
 }
 
-/// Estimates when the newest WAL arrived. If this probe shows new WAL, the estimate is the start of the
-/// previous probe or the sender's last message, whichever is later. Otherwise the old estimate stays.
+/// Estimates when the newest WAL arrived. If `seen` shows new WAL, this is the later of two times: when the
+/// previous probe began, and when the upstream's last message arrived. Otherwise the old estimate stays.
 fn last_arrival(seen: &Standby, before: &ProbedState) -> Option<Instant> {
     let Postgres::Standby(known) = &before.postgres else { return None };
     if seen.received > known.received {
@@ -175,8 +175,8 @@ async fn probe_running_server(
         }
         Observation::Primary(seen) => {
             if context.server_facts.get().first_record.is_none() && !context.is_acting() {
-                // A promotion ends by storing the position of the new primary's first WAL record. This one
-                // was cancelled before that, or its agent was killed.
+                // A promotion ends by setting `first_record`, the position of the new primary's first WAL
+                // record. It is unset, so the promotion was cancelled or its agent was killed.
                 if let Err(error) = complete_interrupted_promotion(context, prober, &seen).await {
                     return Postgres::Unknown { why: format!("{error:#}") };
                 }

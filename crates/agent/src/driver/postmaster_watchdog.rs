@@ -41,8 +41,8 @@ struct WatchdogLimits {
     /// within milliseconds on a healthy machine, and within a second or two on an overloaded one. Ten seconds
     /// without a new session justify a failover.
     max_unanswered: Duration,
-    /// A postmaster that is stopped by a signal is killed after `failover.fence` (3 s by default), but never
-    /// earlier than this, because a short stop does no harm.
+    /// The minimum time before a postmaster that a signal has stopped is killed, because a short stop does no
+    /// harm. If `failover.fence` (3 s by default) is longer, that applies instead.
     min_stopped: Duration,
     /// A longer gap between two polls means that the machine or the container was frozen or overloaded.
     max_poll_gap: Duration,
@@ -120,7 +120,7 @@ async fn wait_for_hang(
         let now = clock::now();
         // A process whose state cannot be read has ended, which the supervisor reports.
         if health.observe_state(now, is_process_stopped(pid).unwrap_or(false)) == OnTime::No {
-            // This task ran late, which alone may have made the pending connection time out. Open a new one.
+            // This task ran late, so a timeout of the pending connection would prove nothing. Open a new one.
             running_probe = None;
             due = now;
         }
@@ -219,7 +219,7 @@ impl PostmasterHealth {
         }
     }
 
-    /// Returns the failure once it has lasted too long. For a stopped postmaster the limit is `fence`.
+    /// Returns the hang once it has lasted too long. A stop may last the longer of `fence` and `min_stopped`.
     fn hang_beyond_limit(&self, now: Instant, fence: Duration) -> Option<Hang> {
         let lasted = |since: Option<Instant>| since.map(|since| now.since(since));
         let max_stopped = fence.max(self.limits.min_stopped);

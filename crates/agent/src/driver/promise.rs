@@ -24,8 +24,8 @@ impl PromiseStore {
     /// Reads the promise of this volume. Creates one with a random incarnation if the volume has neither a
     /// promise nor a data directory.
     ///
-    /// Fails if the file is not a valid promise, or if there is data without a promise. A new incarnation
-    /// would discard the member's seals in both cases (I3).
+    /// Fails if the file is not a valid promise, or if there is data without a promise. Creating a new
+    /// promise in either case would discard the member's seals (I3).
     pub(crate) async fn open(layout: &Layout, cluster_uid: &str) -> anyhow::Result<Self> {
         let (layout, uid) = (layout.clone(), cluster_uid.to_owned());
         let file = DurableFile::new(layout.promise());

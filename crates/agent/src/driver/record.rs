@@ -1,9 +1,9 @@
 //! Reads the record from the Lease, and is the only place in the agent that changes it.
 //!
-//! Only a direct read counts. A watch event merely requests one, because resource versions are opaque and a
-//! watch may lag behind an earlier answer. Swaps (compare-and-swap writes) run one at a time. A swap is won
-//! only once the API server has confirmed it, and a failed request never counts as a change of the record
-//! (§2).
+//! The record is never taken from a watch event, because resource versions are opaque and a watch may lag
+//! behind an earlier answer. An event only triggers a direct read. Swaps (compare-and-swap writes) run one at
+//! a time. A swap is won only once the API server has confirmed it, and a failed request never counts as a
+//! change of the record (§2).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use crate::clock;
 
 const SWAP_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// How often a swap with an unknown outcome is attempted. After that, a new decision is needed.
+/// The maximum number of attempts at a swap whose outcome stays unknown. Then a new decision is needed.
 const SWAP_ATTEMPTS: usize = 4;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,8 +53,8 @@ impl KnownRecord {
 
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The caller must store the token and the record ([`RecordClient::store_read`]) before the next
-    /// decision. Without the token, that decision would assume that an earlier agent process had won.
+    /// The caller must store both the token and the record ([`RecordClient::store_read`]) before the next
+    /// decision. Given the record alone, the protocol would assume that an earlier agent process had won.
     Won {
         token: FenceToken,
         /// The record as it was written.
@@ -185,8 +185,8 @@ impl RecordClient {
                         RecordView::Known { version, changed_at, .. } if version == snapshot.version() => {
                             *changed_at
                         }
-                        // Not `asked_at`: the leader may have renewed the Lease after that, and its lease
-                        // would seem to expire too early (§5).
+                        // The leader's lease is timed from `changed_at`. With `asked_at`, it would seem to
+                        // expire too early if the leader renewed it while this request was under way (§5).
                         _ => clock::now(),
                     };
                     let known = RecordRead::Known(snapshot.clone());

@@ -12,7 +12,7 @@ use super::context::Context;
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// The read intervals while something is uncertain, and while the cluster is healthy.
+/// The record is read at the fast interval while something is uncertain, and otherwise at the slow one.
 const FAST_READ_INTERVAL: Duration = Duration::from_millis(900);
 const SLOW_READ_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -101,8 +101,8 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
 }
 
 /// Whether every standby of the electorate has recently echoed this leader's heartbeat and is not sealed
-/// against its epoch. No election can succeed without their seals, so the leader then knows that it still
-/// leads without reading the record. When a standby falls silent, the record is read at once, long before
+/// against its epoch. No election can succeed without their seals, so the leader then knows, without reading
+/// the record, that it still leads. When a standby falls silent, the record is read at once, long before
 /// `failover.fence` has passed (I14).
 fn is_confirmed(record: &Record, view: &View, now: Instant) -> bool {
     let [electorate] = record.electorates.as_slice() else { return false };

@@ -1,4 +1,4 @@
-//! Observes a standby that rejects connections, through its files and processes (P29).
+//! Uses files and processes to observe a standby that rejects connections (P29).
 //!
 //! Most servers accept connections a moment after their start, so this module waits for a grace period first.
 //! A data directory that may be inconsistent is never reported as a standby, because its WAL position is
@@ -83,8 +83,8 @@ impl RejectingStandby {
     }
 }
 
-/// Records where the WAL files of a rewound directory end, unless the server is streaming. The protocol
-/// checks whether the leader still has the WAL after that position.
+/// Stores in `rewound_wal_end` where the WAL of a rewound data directory ends, unless the server is
+/// streaming. The protocol checks whether the leader still has the WAL after that position.
 async fn measure_rewound_wal(context: &Context, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&context.binaries()?, &context.layout.data(), control.segment);
     let streams = rejecting_standby::has_walreceiver(&context.layout, &context.config.cluster)?;

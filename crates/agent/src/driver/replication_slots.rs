@@ -2,7 +2,7 @@
 //!
 //! A slot retains WAL for its member and, with `hot_standby_feedback`, the rows that the member's queries
 //! see. An unused slot must not fill the volume or hold back VACUUM, so it is dropped or its `xmin` is
-//! cleared. A peer gets a slot only if it was heard recently, and keeps it while it may come back and stream.
+//! cleared. Only a recently heard peer gets a slot. The slot stays while the peer may come back and stream.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

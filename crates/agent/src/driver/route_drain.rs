@@ -35,7 +35,8 @@ struct DrainState {
     was_leader: bool,
     /// Since when the record names another leader.
     other_leader_since: Option<Instant>,
-    /// While no other member leads: when the gate was first kept closed, and when that was last checked.
+    /// While no other member leads: the times of the first and the latest call of `keeps_gate_closed`. A gap
+    /// of `MAX_CLOSED_WITHOUT_LEADER` between two calls resets both.
     closed_without_leader: Option<(Instant, Instant)>,
 }
 

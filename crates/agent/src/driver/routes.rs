@@ -42,7 +42,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failover, everything except `pgwrite` is written this much later, so that the calls do not compete
 /// with reconnecting clients for CPU time.
 const SECONDARY_WRITES_DELAY: Duration = Duration::from_millis(250);
-/// How long the watch of a pod may lag behind a written label.
+/// How long to wait for the pod watch to show a written label before writing it again.
 const LABEL_LAG: Duration = Duration::from_secs(2);
 
 pub(crate) struct RoutePublisher {
@@ -68,7 +68,7 @@ pub(crate) struct RoutePublisher {
 #[derive(Debug, Default)]
 struct WrittenInEpoch {
     epoch: Epoch,
-    /// When the gate was first seen open with `pgwrite` pointing here.
+    /// When this leader first saw its gate open and `pgwrite` pointing at its pod.
     since: Instant,
     labels: BTreeMap<String, (String, RoleLabel, Instant)>,
     status: Option<api::PostgresClusterStatus>,
@@ -150,7 +150,7 @@ impl RoutePublisher {
         self.write.watch(&self.watches, &self.own_pod.namespace, &services.write, &families);
     }
 
-    /// Where `pgwrite` points. It points here only if the slices of all IP families do.
+    /// Where `pgwrite` points. `Here` only if the slices of all IP families name this pod and this life.
     pub(crate) fn route(&self) -> ha::Route {
         let routes = self.write.slices().map(|(_, slice)| match slice {
             Lookup::Unknown => ha::Route::Unknown,
@@ -213,7 +213,7 @@ impl RoutePublisher {
                 self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
-                    // Ignore a failure: `publish` below writes every slice that is still wrong.
+                    // Try the prefetched slice first. If that fails, `publish` below corrects it.
                     if let Some(seen) = seen.await {
                         let _ = slices.publish_over(seen, route, family, epoch, boot, &targets).await;
                     }

@@ -25,10 +25,10 @@ pub(crate) struct ServerFacts {
     pub(crate) end: Option<Position>,
     /// See [`ha::View::rewound_wal_end`].
     pub(crate) rewound_wal_end: Option<Lsn>,
-    /// Whether clients may connect. On a primary, this becomes `Open` before the first client can connect.
+    /// Whether clients may connect. On a primary, it is set to `Open` just before the gate really opens.
     pub(crate) gate: Gate,
     /// This agent process has closed the gate in this run and kept it closed, so no client can still be
-    /// logging in. Finding the gate closed by an earlier agent process does not prove that.
+    /// logging in. If an earlier agent process closed the gate, that is not certain.
     pub(crate) closed_by_this_agent: bool,
     /// A shutdown was requested, so the last result of the probe, which polls PostgreSQL, is out of date.
     pub(crate) stopping: bool,
@@ -109,7 +109,7 @@ impl SharedServerFacts {
         *facts = ServerFacts::of_run(facts.run + 1);
     }
 
-    /// Marks the server as stopping until the result is dropped.
+    /// Marks the server as stopping until the returned guard is dropped.
     pub(crate) fn mark_stopping(&self) -> StoppingMark<'_> {
         self.update(|facts| facts.stopping = true);
         StoppingMark(self)

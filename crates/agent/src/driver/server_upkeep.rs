@@ -24,13 +24,13 @@ const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
 /// When each regular task was last started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UpkeepTimes {
-    /// Includes the number of PostgreSQL's run (`ServerFacts::run`), so that the task is due at once after
-    /// each start of PostgreSQL: the slots may retain WAL that is no longer needed.
+    /// The number is `ServerFacts::run`, which changes with each start of PostgreSQL. After a start the task
+    /// is due at once, because the slots may retain WAL that is no longer needed.
     slots: Option<(u64, Instant)>,
     inspected: Instant,
     passwords: Option<Instant>,
     databases: Option<Instant>,
-    /// Includes the number of PostgreSQL's run, like `slots`.
+    /// The number is `ServerFacts::run`, as in `slots`.
     checkpoint: Option<(u64, Instant)>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Upkeep {
     Restart,
     /// Maintain the other members' slots.
     Slots,
-    /// Open the gate of a standby to which `pgwrite` no longer points.
+    /// Open a standby's gate for readers, once the write Service (`pgwrite`) no longer points to it.
     Readers,
     /// Close the gate of the successor in a switchover, so that its promotion is faster.
     Succession,
@@ -87,7 +87,7 @@ impl Upkeep {
         }
     }
 
-    /// The protocol's actions that are as urgent as this task. Only a restart has one: it counts as a stop.
+    /// The protocol actions whose urgency this task shares: a stop for `Restart`, none for the other tasks.
     pub(crate) fn as_urgent_as(self) -> Vec<ServerAction> {
         match self {
             Self::Restart => vec![ServerAction::Stop { mode: StopMode::Fast }],
@@ -173,7 +173,7 @@ fn urgent_upkeep(
     if role_known && state.given != Some(newest) {
         return Some(Upkeep::Configure);
     }
-    // Restart one member at a time. Check the peers' announcements, because the operator's view lags.
+    // Only one member may restart at a time. The operator's view lags, so check here that all peers serve.
     let others_serve = wanted.members.keys().filter(|name| **name != view.member.name.0).all(|name| {
         view.peers.get(&MemberName(name.clone())).is_some_and(|peer| {
             matches!(peer.announcement.condition, Condition::Standby | Condition::Leading)

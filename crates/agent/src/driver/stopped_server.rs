@@ -31,9 +31,9 @@ pub(super) async fn read(context: &Context) -> Postgres {
     seen
 }
 
-/// Whether `seen` may be cached. `ended` says that all processes of the server have exited. A cleanly stopped
-/// primary is read while some still run, because its successor waits for the result. Caching that result is
-/// safe, because PostgreSQL does not write its control file after the shutdown checkpoint.
+/// Whether `seen` may be cached. `ended` says that all processes of the server have exited. After a clean
+/// stop, a primary's files are read before that, because the next leader waits for the result. Caching that
+/// result is safe, because PostgreSQL does not write its control file after the shutdown checkpoint.
 fn is_final(seen: &Postgres, ended: bool) -> bool {
     match seen {
         Postgres::Unknown { .. } => false,

@@ -26,8 +26,8 @@ pub(crate) struct DataDirectoryStamp {
     bootstrap: Bootstrap,
     /// Device, inode, size and modification time of the control file. `None` if it does not exist.
     control: Option<(u64, u64, u64, i64, i64)>,
-    /// Without a control file to reveal changes: the number of finished acts, because each may change the
-    /// data. Otherwise `None`.
+    /// The number of finished acts, or `None` if the control file exists. Without that file, nothing shows
+    /// whether an act changed the data, so every act invalidates the cache.
     acts: Option<u64>,
 }
 

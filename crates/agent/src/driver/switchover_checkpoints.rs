@@ -1,9 +1,9 @@
 //! Delays a switchover until the leader has written checkpoints, so that its stop is short.
 //!
-//! With many dirty pages on a slow disk, a checkpoint takes minutes. But once a switchover is announced, the
-//! successor closes its gate and the peers expect the stop within seconds. So a request that the leader leave
-//! (its pod terminates, or the operator asks for it) is hidden from the protocol until little is left to
-//! write. Each request is delayed once, and only on a member that serves clients.
+//! A stop writes a checkpoint, which takes minutes with many dirty pages on a slow disk. But once a
+//! switchover is announced, the successor closes its gate and the peers expect the stop within seconds. So a
+//! leave request (the leader's pod is terminating, or the operator asks it to leave) is hidden from the
+//! protocol until little is left to write. This happens once per request, and only while clients are served.
 
 use std::sync::Arc;
 

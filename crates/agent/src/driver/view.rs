@@ -16,7 +16,7 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The parts of the view that only the main loop knows.
 pub(crate) struct LoopState {
     pub(crate) postgres: Postgres,
-    /// Where `pgwrite` points.
+    /// Where the Service `pgwrite`, which sends clients to the primary, points.
     pub(crate) route: Route,
     pub(crate) swapping: bool,
     pub(crate) promoting: bool,

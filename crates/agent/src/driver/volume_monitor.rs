@@ -28,9 +28,9 @@ pub(crate) fn start(context: Arc<Context>) {
     });
 }
 
-/// Sets the warning when little space is left, and removes it when there is enough again. `warned` is the
-/// free space that the current warning states, if there is one; the result is its new value. Each new text
-/// sends an Event, so the text changes only when the free space has halved or doubled.
+/// Sets the warning when little space is left, and removes it when there is enough again. Returns the free
+/// bytes shown in the warning, if there is one; `warned` is the previous result. Each new text sends an
+/// Event, so the text changes only when the free space has halved or doubled.
 async fn update_warning(context: &Context, space: VolumeSpace, warned: Option<u64>) -> Option<u64> {
     let reserve = context.retention().map_or(0, postgres::settings::WalRetention::reserve);
     if !is_short(space, reserve, warned.is_some()) {

@@ -51,8 +51,8 @@ impl Wakeups {
         }
     }
 
-    /// Resolves when any input has changed. If the watch shows a new version of the Lease, also requests a
-    /// direct read, because the agent never takes the record from a watch.
+    /// Resolves when any input has changed. If the Kubernetes watch shows a new version of the Lease, also
+    /// requests a read from the API server, because the agent never takes the record from that watch.
     pub(super) async fn wait_for_any(&mut self, channel: &Channel) {
         tokio::select! {
             Ok(()) = self.probe.changed() => {}
@@ -78,7 +78,7 @@ impl Wakeups {
     }
 }
 
-/// Whether the watch shows exactly the version of the Lease that was read last.
+/// Whether the Kubernetes watch shows exactly the Lease version that was last read from the API server.
 fn is_read_already(seen: &WatchState<Lease>, record: &RecordView) -> bool {
     let RecordView::Known { version, lease_uid, .. } = record else { return false };
     seen.objects.iter().flat_map(|objects| objects.values()).any(|lease| {

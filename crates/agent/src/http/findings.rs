@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::peers::MemberNotes;
 
-/// Diverged WAL is WAL that the leader's history lacks. Before a rewind or clone discards it, it is saved in
-/// a directory. The CRD's schema allows this many such directories in a member's status.
+/// How many directories of diverged WAL the CRD's schema allows in a member's status. Diverged WAL is WAL
+/// that the leader's history lacks. It is saved in a directory before a rewind or clone discards it.
 const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 /// The problems that the last inspection found.
@@ -15,7 +15,7 @@ const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// The protocol's own settings that `ALTER SYSTEM` changed or that have an unexpected value (P15).
+    /// Settings reserved for the protocol that `ALTER SYSTEM` changed or that have unexpected values (P15).
     pub foreign_settings: Vec<String>,
     /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).
     pub many_savepoints: Vec<String>,

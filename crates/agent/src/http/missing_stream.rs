@@ -17,7 +17,7 @@ const LEADER_SILENCE_LIMIT: Duration = Duration::from_secs(3);
 pub(super) struct MissingStream {
     /// Whether the standby has streamed since PostgreSQL started.
     streamed: bool,
-    /// The time since which a leader serves without this standby streaming from it.
+    /// Since when this standby has not streamed although a leader serves.
     missing_since: Option<Instant>,
 }
 

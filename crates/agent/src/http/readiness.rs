@@ -30,7 +30,7 @@ pub(super) fn known_record(view: &View) -> Option<&Record> {
 }
 
 /// Computes readiness from the driver's view. `stream_is_missing` means that a leader serves and this standby
-/// should be streaming from it by now.
+/// should be streaming from it by now, but is not.
 pub fn readiness(view: &View, stream_is_missing: bool) -> Readiness {
     let record = known_record(view);
     let why = match &view.postgres {

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::readiness::Readiness;
 use super::status::StatusHandle;
 
-/// The limit for idle connections and, separately, for busy ones: enough for kubelet, monitoring and users.
+/// This many connections may be idle, and as many may be busy: enough for kubelet, monitoring and users.
 const MAX_CONNECTIONS: usize = 64;
 
 /// Serves until the process ends.

@@ -1,4 +1,4 @@
-//! Keeps what the driver last saw of the cluster (its *view*) and decided, for `/status` and `/readyz`.
+//! Keeps the driver's latest *view* of the cluster and its recent decisions, for `/status` and `/readyz`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ struct ShownDecision {
     /// How often the driver made this decision in a row.
     times: u64,
     actions: Value,
-    /// The reasons of the last repetition. Earlier ones may have had other numbers, such as durations.
+    /// The reasons given the last time. Numbers in them, such as durations, may differ between repetitions.
     because: Vec<Reason>,
 }
 

@@ -1,7 +1,7 @@
 //! Incoming connections: once a client has proved membership, receives its announcements or answers it.
 //!
-//! Any pod may connect. When there are too many connections, those that have not proved membership are
-//! closed. They never evict a member's connection.
+//! Any pod may connect. Connections that have not proved membership have a limit of their own, above which
+//! the oldest is closed. So they never evict a member's connection.
 
 use std::io;
 use std::sync::Arc;

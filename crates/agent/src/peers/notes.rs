@@ -24,7 +24,7 @@ pub struct MemberNotes {
     /// The leader only: the last WAL segment that is archived in every backup repository (B3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived: Option<String>,
-    /// The leader only: for each repository, a gap in its WAL archive, until a later backup exists.
+    /// The leader only: the gap in each repository's WAL archive. It is listed until a later backup exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_gaps: Option<BTreeMap<String, api::ArchiveGap>>,
     /// The leader only: the state of archive and backups. It is not sent to peers.

@@ -76,7 +76,7 @@ async fn announce_until_closed(
     let mut latest = shared.own_announcement.subscribe();
     let mut heartbeat = tokio::time::interval(HEARTBEAT);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The peer never sends anything here. The read detects a closed connection sooner than a write would.
+    // The peer never sends on this connection. Reading only detects a close sooner than a write would.
     let mut nothing = [0; 16];
     let ended = reader.read(&mut nothing);
     tokio::pin!(ended);

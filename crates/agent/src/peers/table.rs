@@ -116,8 +116,8 @@ impl PeerTable {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.peer.clone())).collect()
     }
 
-    /// The boot and send time of each peer's last announcement, to be sent back as proof that this member has
-    /// heard it.
+    /// The boot and send time of each peer's last announcement. This member echoes them to the peer, to prove
+    /// that it has heard the announcement.
     pub(super) fn echoes(&self) -> BTreeMap<MemberName, Echo> {
         let echo = |peer: &Peer| Echo { boot: peer.announcement.boot, sent_at: peer.announcement.sent_at };
         self.entries.iter().map(|(name, entry)| (name.clone(), echo(&entry.peer))).collect()

@@ -1,4 +1,4 @@
-//! This member's peer certificate and the authorities that it trusts. Both are replaced together (K10).
+//! This member's peer certificate and trusted certificate authorities, always reloaded as one unit (K10).
 
 use std::sync::Arc;
 

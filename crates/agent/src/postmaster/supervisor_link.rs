@@ -42,13 +42,13 @@ pub(super) struct StateSenders {
 }
 
 pub(super) struct SupervisorLink {
-    /// A `SOCK_SEQPACKET` socket: it keeps packet boundaries, and reports end of file if the supervisor dies.
+    /// Really `SOCK_SEQPACKET`: it keeps packet boundaries, and reports end of file if the supervisor dies.
     socket: Arc<UnixDatagram>,
     buffer: Vec<u8>,
 }
 
-/// Takes the channel from file descriptor 0 and puts `/dev/null` there, so that child processes do not
-/// inherit the channel.
+/// Takes the socket to the supervisor from file descriptor 0 and puts `/dev/null` there, so that child
+/// processes do not inherit the socket.
 pub(super) fn from_standard_input() -> Result<OwnedFd, LinkError> {
     let take = || {
         let stdin = io::stdin();

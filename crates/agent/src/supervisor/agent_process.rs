@@ -17,8 +17,8 @@ use super::restart_backoff::RestartBackoff;
 use crate::clock;
 use crate::control::{HEARTBEAT_TIMEOUT, MAX_PACKET, ToAgent, ToSupervisor};
 
-/// An agent is killed after this much silence while PostgreSQL does not run. The timeout is long, because the
-/// agent may start slowly on a busy node.
+/// While PostgreSQL is not running, an agent that is silent this long is killed. The timeout is long, because
+/// the agent may start slowly on a busy node.
 const IDLE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_PACKETS_PER_ITERATION: usize = 64;
 
@@ -27,7 +27,7 @@ const MAX_PACKETS_PER_ITERATION: usize = 64;
 pub(super) struct AgentProcess {
     program: PathBuf,
     running: Option<RunningAgent>,
-    /// When the newest heartbeat of any agent process was sent.
+    /// When the newest heartbeat was sent, by this agent process or an earlier one.
     last_heartbeat: Instant,
     backoff: RestartBackoff,
     buffer: Vec<u8>,
@@ -62,7 +62,7 @@ impl AgentProcess {
         self.running.is_none().then(|| self.backoff.due())
     }
 
-    /// Starts the agent with the control channel as standard input, and sends it the current state.
+    /// Starts the agent with the control socket as standard input, and sends it the current state, `hello`.
     pub(super) fn start(&mut self, log: &ChildLog, hello: &ToAgent) -> io::Result<u32> {
         let started = self.spawn(log);
         if started.is_err() {

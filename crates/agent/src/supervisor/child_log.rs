@@ -90,7 +90,7 @@ impl ChildLog {
                 Err(_) => break,
             }
         }
-        // PostgreSQL writes all lines of a message at once, so an empty pipe means a complete message.
+        // PostgreSQL writes all lines of a message at once, so it is complete unless a line is half read.
         if self.partial.is_empty() {
             self.end_message(output);
         }

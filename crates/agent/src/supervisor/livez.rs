@@ -1,5 +1,5 @@
-//! Answers the kubelet's liveness probe. An answer shows only that the supervisor's loop runs, whatever
-//! PostgreSQL and the agent do (K7).
+//! Answers the kubelet's liveness probe. An answer shows only that the supervisor's loop runs. It says
+//! nothing about PostgreSQL or the agent (K7).
 //!
 //! This server runs inside the supervisor's loop, so it never blocks. Any pod may connect, so connections,
 //! request size and time are limited. At the connection limit the oldest connection is closed, so that idle

@@ -99,8 +99,8 @@ impl Output {
         self.backlog.push_back(b'\n');
     }
 
-    /// Adds the output to `fds`, to wait for room if there is a backlog. `poll` always reports a closed
-    /// reading end.
+    /// Adds the output to `fds`, so that `poll` wakes when there is a backlog and the output is writable.
+    /// Even without a backlog, `poll` wakes if the reader has closed the pipe.
     pub(super) fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) {
         let room = if self.backlog.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
         fds.push(PollFd::new(&self.to, room));

@@ -33,7 +33,7 @@ pub(super) enum PostgresProcesses {
 pub(super) struct PendingKill {
     /// The postmaster's PID, until it is reaped.
     postmaster: Option<i32>,
-    /// Also kill the agent and its tools.
+    /// Also kill the agent and the programs that it has started.
     with_agent: bool,
     since: Instant,
     scan_at: Instant,

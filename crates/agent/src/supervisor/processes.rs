@@ -37,7 +37,7 @@ pub(super) enum ProcessOrigin {
     Orphan,
     /// Started from outside, such as by `kubectl exec`.
     Outside,
-    /// An ancestor exited while `/proc` was being read.
+    /// The chain of parents is broken, because an ancestor exited while `/proc` was being read.
     Unclear,
 }
 
@@ -190,8 +190,8 @@ mod tests {
         assert_eq!(all.0[&me].parent, parent);
     }
 
-    /// Backends, whatever their session, and orphans belong to PostgreSQL. The agent's tools, outside
-    /// processes and the supervisor do not (§5).
+    /// Orphans and all descendants of the postmaster belong to PostgreSQL, even after `setsid`. The agent's
+    /// tools, outside processes and the supervisor do not (§5).
     #[test]
     fn processes_are_selected_by_their_ancestors() {
         let tree = [

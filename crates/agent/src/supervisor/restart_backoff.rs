@@ -17,7 +17,7 @@ const HEALTHY_RUN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct RestartBackoff {
-    /// The number of runs that have ended since the last healthy one began.
+    /// The number of short runs in a row, plus one if a healthy run came before them.
     failures: u32,
     due: Instant,
 }

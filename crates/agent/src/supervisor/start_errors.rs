@@ -1,8 +1,8 @@
 //! The errors that PostgreSQL logs when it does not start.
 //!
 //! Only the log shows why a server exited before it accepted connections, so the supervisor sends these
-//! errors to the agent. They contain no client input: they come only from the postmaster and the startup
-//! process, and only until the server accepts connections.
+//! errors to the agent. They contain no client input, because they are collected only from the postmaster and
+//! the startup process, and only until the server accepts connections.
 
 use std::collections::VecDeque;
 

@@ -56,7 +56,7 @@ impl Termination {
     pub(super) fn step(&mut self, postgres_gone: bool, agent_runs: bool) -> TerminationStep {
         let now = clock::now();
         let exit_overdue = self.finished.is_some_and(|at| now >= at.after(AGENT_EXIT_TIMEOUT));
-        // A dead agent is not restarted once PostgreSQL is gone, because it would have nothing to do.
+        // Once PostgreSQL is gone, a restarted agent would have nothing to do, so a dead one ends the pod.
         if postgres_gone && (!agent_runs || exit_overdue || self.fast) {
             return TerminationStep::End;
         }

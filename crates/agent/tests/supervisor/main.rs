@@ -28,7 +28,7 @@ fn zombies_of(parent: u32) -> usize {
     all_pids().filter(is_zombie).filter(|number| stat_field(*number, 1) == Some(parent.to_string())).count()
 }
 
-/// Backends in their own sessions and orphans are killed, too, and the supervisor keeps running (§5, P7, K8).
+/// The kill also reaches orphans and backends that called `setsid`. The supervisor survives (§5, P7, K8).
 #[test]
 fn a_frozen_agent_gets_every_postgres_process_killed() {
     let pod = SupervisedPod::with_scene("freeze");
@@ -136,7 +136,7 @@ fn livez_answers_while_a_failing_agent_is_restarted_with_backoff() {
     assert!((3..8).contains(&starts), "{starts} starts in two seconds");
 }
 
-/// The kubelet waits one second for an answer, and any pod may connect (K7).
+/// Any pod can open idle connections. They must not delay the kubelet, which waits only one second (K7).
 #[test]
 fn the_kubelet_is_answered_at_once_however_many_idle_connections_came_before() {
     let pod = SupervisedPod::with_failing_agent();

@@ -66,8 +66,8 @@ impl SupervisedPod {
     }
 
     pub(crate) fn start(options: PodOptions) -> Self {
-        // The scripted agent is this same test binary, started with `SCENE` set. If it ran tests too, each
-        // would start another supervisor and agent, endlessly.
+        // The scripted agent is this test binary, started with `SCENE` set and `run` as its test filter. Any
+        // other test that matches the filter would start another supervisor and agent, endlessly.
         if std::env::var("SCENE").is_ok() {
             eprintln!("a test with `run` in its name is taken for the scripted agent");
             std::process::abort();

@@ -222,8 +222,8 @@ impl Repository {
             .or(self.volume.as_ref().map(Store::Volume))
     }
 
-    /// Returns a read-only copy of this repository, which belongs to the cluster `owner`. Another cluster in
-    /// the same namespace uses the copy to restore from the backups of `owner`.
+    /// Given a repository of the cluster `owner`, returns the read-only entry with which another cluster in
+    /// the same namespace restores from it.
     #[must_use]
     pub fn for_reader(&self, owner: &str) -> Self {
         let of_owner = Volume { size: None, storage_class: None, cluster: Some(owner.to_owned()) };

@@ -89,7 +89,7 @@ pub struct LastBackup {
     pub engine_version: String,
 }
 
-/// WAL that is missing from an archive. No later point can be restored until the next backup is complete.
+/// WAL that is missing from an archive. No point after the gap can be restored until a new backup completes.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveGap {

@@ -15,7 +15,7 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose the last `maxLag` of WAL up to
+    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of WAL before
     /// the primary's last known position, plus any later writes that an isolated primary acknowledged.
     #[serde(default)]
     pub mode: DurabilityMode,
@@ -29,7 +29,7 @@ pub struct Durability {
     #[serde(default)]
     pub when_short: WhenShort,
 
-    /// In mode `async`: how far behind the primary a standby may be to take over.
+    /// In mode `async`: how far a standby may lag behind the primary and still take over.
     #[serde(default = "default_max_lag")]
     #[x_kube(validation = Rule::new(cel_at_least("0")).message("durability.maxLag: write a size such as 16Mi"))]
     pub max_lag: Size,

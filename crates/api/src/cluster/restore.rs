@@ -35,8 +35,8 @@ pub struct Restore {
     pub target: Option<RestoreTarget>,
 
     /// Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
-    /// runs in the application's database as its owner, in a read-only transaction, and must return one row
-    /// whose first column is true.
+    /// runs in the application's database as the database owner, in a read-only transaction, and must return
+    /// one row whose first column is true.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 4096)))]
     pub checks: Vec<String>,
@@ -82,8 +82,8 @@ pub struct RestoreTarget {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
 
-    /// The timeline to follow. Defaults to the timeline on which the cluster continued. Choose an earlier one
-    /// to recover transactions that a failover or a restore abandoned.
+    /// The timeline to follow. Defaults to the one on which the source cluster continued. Choose an earlier
+    /// one to recover transactions that a failover or a restore abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub timeline: Option<u32>,

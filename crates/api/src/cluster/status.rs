@@ -73,11 +73,11 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
 
-    /// The end point of the restore that created this cluster. Written once, by the member that restored.
+    /// Where the restore that created this cluster ended. Written once, by the member that ran it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
 
-    /// The state of restore drills. The operator writes it separately from its other fields.
+    /// The state of restore drills. Written by the operator, under a separate field manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_drill: Option<RestoreDrillStatus>,
 
@@ -185,7 +185,7 @@ pub struct MemberStatus {
     /// The generation of the PostgresCluster whose parameters the member has applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in effect.
+    /// Why PostgreSQL refuses the requested parameters. The last valid parameters stay in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,

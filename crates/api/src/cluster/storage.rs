@@ -14,7 +14,7 @@ pub struct Storage {
         .message("storage.size: write a size of 256Mi or more, such as 10Gi"))]
     pub size: Size,
 
-    /// Storage class of the volumes. When left out, the cluster's default class.
+    /// Storage class of the volumes. When left out, the default storage class of the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = r"^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"))]
     pub storage_class: Option<String>,

@@ -24,7 +24,7 @@ pub struct SecretReference {
     pub name: String,
 }
 
-/// Additional keys of the Secret `<cluster>-server-tls` while it holds the certificate from `spec.tls`.
+/// Names of extra entries in the Secret `<cluster>-server-tls` while it has the certificate from `spec.tls`.
 pub mod keys {
     /// The root certificates with which standbys verify their leader.
     pub const ROOTS: &str = "roots.crt";

@@ -1,5 +1,5 @@
-//! The interface between the operator and the leader's agent for roles and databases: `databases.json` in the
-//! Secret `<cluster>-databases`, and the agent's report on each of them in the status of the PostgresCluster.
+//! The operator lists the wanted roles and databases in `databases.json`, in the Secret
+//! `<cluster>-databases`. The leader's agent reports on each entry in the status of the PostgresCluster.
 //!
 //! The settings ConfigMap holds a digest of `databases.json`, so that agents read the Secret only if it
 //! exists and has changed. Like [`crate::settings`], the file describes a desired state, so applying it again

@@ -15,8 +15,8 @@ pub const ROLE_REPLICA: &str = "replica";
 pub const CLUSTER: &str = "matriarch.dev/cluster";
 /// The pool (a group of members with one StatefulSet) that a pod belongs to.
 pub const POOL: &str = "matriarch.dev/pool";
-/// The UID of the PostgresCluster whose data a claim or a retained object holds. The name is not enough,
-/// because a later cluster may reuse it.
+/// On volume claims: the UID of the PostgresCluster that created the data. The name is not enough, because a
+/// later cluster may reuse it.
 pub const CLUSTER_UID: &str = "matriarch.dev/cluster-uid";
 /// Takes the place of [`CLUSTER`] on the pod and claim of a volume repository (a backup server with its own
 /// volume), because that pod is not a member.

@@ -11,7 +11,7 @@ pub const AGENT: &str = "/matriarch/bin/matriarch-agent";
 /// The agent in its own image.
 pub const AGENT_IN_IMAGE: &str = "/usr/local/bin/matriarch-agent";
 /// The directory with pgBackRest, its dynamic loader and its libraries, which are patched to run from this
-/// path. The init container fills it in clusters with `spec.backup`.
+/// path. The init container copies them here if the cluster has `spec.backup`.
 pub const PGBACKREST: &str = "/matriarch/bin/pgbackrest";
 /// The directory with pgBackRest in the agent's image.
 pub const PGBACKREST_IN_IMAGE: &str = "/usr/local/lib/pgbackrest";
@@ -30,7 +30,7 @@ pub const TLS: &str = "/matriarch/tls";
 pub const SOCKET: &str = "/var/run/postgresql";
 /// Where the token of the service account is, as client libraries expect it.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The volume in the pod of a volume repository.
+/// Where the pod that serves a volume repository (backups kept on a volume) mounts that volume.
 pub const REPOSITORY: &str = "/repository";
 /// The parent of the clusters' directories in a volume repository. The volume's root is not used, because
 /// `lost+found` there would be mistaken for a cluster.

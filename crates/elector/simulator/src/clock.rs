@@ -16,7 +16,7 @@ pub struct LocalTime {
 pub struct Clock {
     /// The true time of the last change of rate.
     real: u64,
-    /// The boot time at `real`.
+    /// What the boot-time clock showed at `real`.
     boot: u64,
     /// The rate of both clocks. At 1000 they are exact.
     permille: u64,
@@ -32,7 +32,7 @@ impl Clock {
     /// The local time at the true time `real`.
     pub fn at(&self, real: u64) -> LocalTime {
         let boot = self.boot + (real - self.real) * self.permille / 1000;
-        // Wall time is the true time plus an offset, plus the same drift as the boot time.
+        // Wall time is the true time plus an offset, plus the drift of the boot-time clock since `self.real`.
         let drift = boot.wrapping_sub(self.boot).wrapping_sub(real - self.real);
         let wall = real.wrapping_add(self.wall_offset).wrapping_add(drift);
         LocalTime { boot: Instant(boot), wall }

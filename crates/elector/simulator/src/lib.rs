@@ -1,4 +1,4 @@
-//! Seeded simulator of the generic leader election. It runs three to five instances of the sidecar's
+//! Seeded simulator of the generic leader election. It runs three to five instances of
 //! [`ha::election::Candidate`] against models of an API server, a network, watches, processes and clocks.
 //!
 //! Each seed determines one simulated run (a "world"), in which these invariants are checked:

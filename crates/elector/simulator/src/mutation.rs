@@ -12,8 +12,8 @@ pub struct ElectionMutation {
     pub rules: Rules,
     /// Which faults the simulation must inject to detect the mutation.
     pub kind: WorldKind,
-    /// A leader acts for the whole TTL after a renewal, without a margin for clocks that run at different
-    /// rates.
+    /// A leader keeps acting for the Lease's whole TTL after a renewal, without a margin for clocks that run
+    /// at different rates.
     pub no_margin: bool,
     /// Deadlines use the wall clock.
     pub wall_clock: bool,

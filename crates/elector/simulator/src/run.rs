@@ -17,8 +17,8 @@ pub struct ElectionOutcome {
 
 /// The last phase of a run, in which the leader must not change (E3).
 const REST: u64 = 30 * SECOND;
-/// The most writes allowed during `REST` (E5): the renewals of a leader with the shortest TTL (5 s) and a
-/// fast clock, plus a few.
+/// The most writes allowed during `REST` (E5): a few more than a leader needs to renew its Lease with the
+/// shortest TTL (5 s) and a clock that runs fast.
 const MAX_WRITES_AT_REST: u64 = 30;
 
 pub fn run_seed(

@@ -182,7 +182,7 @@ impl LeaseWorld {
         world
     }
 
-    /// Draws the rate of a clock in permille, often at its limits, and the offset of the wall clock.
+    /// Picks a random clock rate (1000 is exact; extremes are favored) and a wall clock offset.
     fn draw_clock_error(&mut self) -> (u64, u64) {
         match self.kind {
             WorldKind::Chaos => {

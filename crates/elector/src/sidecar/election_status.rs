@@ -63,8 +63,8 @@ pub fn status_of(view: &ElectionView, me: &str, ttl: Duration, now: Instant) -> 
     };
     let leader = match (&own, &view.holder) {
         (Some(_), _) => Some(me),
-        // This process does not lead, but the Lease has its name: from its last term, an earlier start or
-        // another pod. Report no leader, because an application that sees its own name would act as one.
+        // The Lease names this candidate although this process does not lead: an ended term, an earlier
+        // process or another pod wrote it. Report no leader, or the application would see its name and lead.
         (None, Some((_, name))) if name == me => None,
         _ if stale => None,
         _ => view.leader(now),

@@ -107,7 +107,7 @@ pub async fn run_while(
 ) -> io::Result<Option<u8>> {
     let margin = deadline_margin(times.ttl);
     let Some(until) = lead.until() else { return Ok(None) };
-    // If the Lease is not renewed, the command gets SIGTERM a fifth of the TTL before the deadline.
+    // If the Lease is not renewed, SIGTERM comes this long before the command is killed.
     let deadline_grace = (times.ttl / 5).min(times.grace);
     let mut running = GuardedCommand::start(words, context, earlier(until, margin), deadline_grace).await?;
     let mut ended = false;

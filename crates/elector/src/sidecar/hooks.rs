@@ -26,7 +26,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// Runs the commands whenever the leader changes. Never returns.
+    /// Runs the matching command whenever this pod begins to lead or to follow. Never returns.
     pub async fn run_commands(
         self,
         elector: ElectorHandle,

@@ -1,8 +1,9 @@
 //! The sidecar's HTTP interface: the full status at `/status`, changes at `/wait` and `/events`, and the
 //! leader's name at any path without its own route.
 //!
-//! Every response comes from one local snapshot, without a request to the API server. It never names a leader
-//! whose term is over. If the snapshot is older than the TTL, the status code is 503.
+//! Every response comes from one local snapshot, without a request to the API server, and never names a
+//! leader whose term is over. If the snapshot is older than the election's TTL, the response has HTTP status
+//! 503.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -130,7 +131,7 @@ fn status_code(status: &ElectionStatus) -> StatusCode {
     if status.stale { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }
 }
 
-/// Answers `{"name": …}` at any path without its own route, as the `leader-elector` sidecar does.
+/// Answers `{"name": …}` at any path without its own route, like Kubernetes' old `leader-elector` sidecar.
 async fn leader_name(State(reporter): State<StatusReporter>, method: Method) -> Response {
     if method != Method::GET && method != Method::HEAD {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();

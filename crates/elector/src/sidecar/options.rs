@@ -37,7 +37,7 @@ pub struct Options {
     #[arg(long, env = "MATRIARCH_ELECTOR_USE_CLUSTER_CREDENTIALS", action = ArgAction::Set, num_args = 0..=1,
         require_equals = true, default_value_t = false, default_missing_value = "true")]
     pub use_cluster_credentials: bool,
-    /// The kubeconfig to use. Defaults to the one of the environment, or else to the pod's service account.
+    /// The kubeconfig to use. Defaults to `KUBECONFIG` or ~/.kube/config, then to the pod's service account.
     #[arg(long, env = "MATRIARCH_ELECTOR_KUBECONFIG", conflicts_with = "use_cluster_credentials")]
     pub kubeconfig: Option<PathBuf>,
     /// The context of the kubeconfig. Defaults to its current context.
@@ -64,7 +64,7 @@ pub struct Options {
     /// A command to run when this pod becomes a follower, including at startup.
     #[arg(long, env = "MATRIARCH_ELECTOR_EXEC_ON_FOLLOW", value_name = "COMMAND")]
     pub exec_on_follow: Option<CommandWords>,
-    /// How long the command of --run may take to exit after SIGTERM, but never beyond the leader's deadline.
+    /// How long the command of --run may take to exit after SIGTERM. Cut short if the term expires first.
     #[arg(long, env = "MATRIARCH_ELECTOR_RUN_GRACE", default_value = "5s", value_parser = parse_duration)]
     pub run_grace: Duration,
     /// A command that runs only while this pod leads. All remaining arguments belong to it. Can also be set

@@ -40,8 +40,8 @@ pub async fn keep_current(
             () = set_label(&calls, &pod, &label, true, retry) => lead.lost().await,
             () = lead.lost() => {}
         }
-        // Holding `lead` delays the release of the Lease, so wait for one call's timeout at most. If the
-        // label is not set by then, keep trying after the release.
+        // The Lease is not released while `lead` is held, so try to set the follower label for at most one
+        // API call's timeout. If that is not enough, keep trying after the release.
         let bound = calls.bound();
         let done = tokio::time::timeout(bound, set_label(&calls, &pod, &label, false, retry)).await.is_ok();
         drop(lead);

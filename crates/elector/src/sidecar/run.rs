@@ -94,7 +94,7 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
         }
         never = serve_http(listener, reporter) => match never {},
     };
-    // Leaving ends the term, which makes all tasks stop their work, including the command.
+    // If this process leads, leaving ends its term. That stops all tasks' work and the command of `--run`.
     elector.leave().await;
     ended
 }
@@ -167,7 +167,7 @@ async fn print_leaders(reporter: StatusReporter, metrics: ElectorMetrics) {
 
 fn wait_for_signal() -> impl Future<Output = &'static str> {
     use tokio::signal::unix::{SignalKind, signal};
-    // Register the handlers at once, so that an early signal is not lost.
+    // Register the handlers now, not when the future is first polled, so that an early signal is not lost.
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async {
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else { return std::future::pending().await };

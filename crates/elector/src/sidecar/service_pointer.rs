@@ -1,8 +1,8 @@
-//! Points a Service without a selector at this pod while the pod is the leader.
+//! Points a selectorless Service at this pod while the pod is the leader.
 //!
-//! The EndpointSlice stores the epoch of its writer. A leader replaces it by compare-and-swap, and only if
-//! that epoch is not higher than its own. So an older leader never overwrites a newer one (S5). The endpoints
-//! are removed before the Lease is released.
+//! The EndpointSlice stores the epoch of its writer. A leader replaces the slice by compare-and-swap, and
+//! only if the stored epoch is not higher than its own. So an older leader never overwrites a newer one (S5).
+//! The endpoints are removed before the Lease is released.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -46,7 +46,7 @@ impl ServicePointer {
                 () = lead.lost() => continue,
             };
             self.publish_while_leading(&slices, &route, &mut lead, boot, retry).await;
-            // Try only once before the Lease is released. The next leader overwrites the slice anyway.
+            // Remove the endpoints before the Lease is released. No retry: the next leader overwrites them.
             for family in self.families() {
                 let retracted = slices.retract(&route, family, Epoch(lead.epoch()), boot).await;
                 if let Err(error) = retracted {

@@ -31,9 +31,9 @@ use rustix::{
 
 use super::guarded_command::earlier;
 
-/// The first argument that makes this program a watchdog: `__ward GRACE_MS COMMAND…`.
+/// As the first argument, this makes the program a watchdog: `__ward GRACE_MS COMMAND…`.
 pub(super) const WATCHDOG: &str = "__ward";
-/// The first argument that makes this program execute the command, tied to the lifetime of the watchdog.
+/// As the first argument, this makes the program execute the command so that it dies with the watchdog.
 pub(super) const EXEC: &str = "__exec";
 /// How often the watchdog checks whether killed processes have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);

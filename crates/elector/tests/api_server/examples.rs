@@ -20,7 +20,7 @@ fn documents(name: &str) -> Vec<Value> {
     text.split("\n---\n").map(|document| serde_yaml::from_str(document).unwrap()).collect()
 }
 
-/// Applies an example, its Deployment only as a dry run. Returns the sidecar's arguments from the Deployment.
+/// Applies an example, but only dry-runs its Deployment. Returns the sidecar's arguments in that Deployment.
 async fn apply_example(world: &ElectorWorld, name: &str) -> Vec<String> {
     let mut arguments = Vec::new();
     for mut object in documents(name) {

@@ -38,7 +38,7 @@ async fn k11_a_token_that_was_revoked_is_read_anew() {
     let world = ElectorWorld::new("revoked").await;
     world.free_lease("web").await;
     world.account("elector", &lease_rules()).await;
-    // A real token is bound to its pod. Bind this one to a Secret, which needs no node.
+    // Deleting a token's bound object revokes it. Bind to a Secret, which unlike a pod needs no node.
     let bound = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "bound"}});
     let bound = world.apply(&bound).await;
     let revoked = world.token("elector", Some(&bound)).await;

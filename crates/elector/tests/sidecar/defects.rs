@@ -66,7 +66,7 @@ fn defect_04_a_deleted_lease_is_not_free() {
     api.delete_lease();
     until("made again by its holder", || api.holder().is_some_and(|holder| holder.starts_with("one_")));
     let now = one.until_leads();
-    // If the machine stalled past the deadline, the epoch may be higher, but never lower.
+    // If the machine stalled until the leader's term expired, the epoch may be higher, but never lower.
     assert!(now >= epoch, "{now} after {epoch}");
     assert!(!two.leads() || !one.leads());
 }

@@ -1,4 +1,5 @@
-//! Tests `--run`: the command runs only while its sidecar leads, and ends with its children by the deadline.
+//! Tests `--run`: the command runs only while its sidecar leads. It and its children have ended by the
+//! deadline, when that leadership expires.
 
 use std::path::Path;
 use std::time::Duration;

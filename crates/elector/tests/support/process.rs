@@ -52,7 +52,7 @@ impl Sidecar {
     pub(crate) fn spawn(mut command: Command, directory: TempDir) -> Self {
         let file = |name: &str| std::fs::File::create(directory.path().join(name)).unwrap();
         let child = command.stdout(file("out")).stderr(file("log")).spawn().unwrap();
-        // Build the value first, so that `Drop` kills the process if the wait fails.
+        // Build the `Sidecar` before waiting for its address, so that `Drop` kills the process on a panic.
         let mut sidecar = Self { child, directory, address: SocketAddr::from(([127, 0, 0, 1], 0)) };
         let start = Instant::now();
         loop {

@@ -1,10 +1,10 @@
 //! Asynchronous mode, in which a lease in the record replaces the quorum (§1.2, §5).
 //!
-//! **Lease.** The leader must stop before any other member considers its lease expired. The leader counts
-//! from before it sent its last write and stops after 9/10 of the lease. Its peers count from when they saw
-//! the renewal and wait for 5/4 of the lease. The margin allows for clocks that run 10 % fast or slow. An
-//! agent that does not remember when it wrote the lease has no authority (right to run as the primary) until
-//! it writes the lease again, because the lease that it reads may be old.
+//! **Lease.** The leader must stop before any other member considers its lease expired. It stops 9/10 of a
+//! lease after it began to send its last renewal. Its peers wait for 5/4 of a lease after they saw that
+//! renewal. The margin allows for clocks that run 10 % fast or slow. An agent that does not remember when it
+//! wrote the lease has no authority (right to run as the primary) until it writes the lease again, because
+//! the lease that it reads may be old.
 //!
 //! **API server down.** A healthy primary continues without the API server (§1.4). After a member hears an
 //! announcement (the leader's periodic message), it starts no election for 7/10 of a lease. So once all
@@ -69,7 +69,7 @@ pub(super) fn may_elect(ctx: &mut DecisionContext<'_>) -> bool {
     false
 }
 
-/// Remembers when the leader first reported the end of its log.
+/// Remembers when this member first saw the leader report the end of its log, which it does after stopping.
 fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     let Some(leader) = ctx.record().leader.as_ref().map(LeaderId::member) else { return };
     let (epoch, record) = (ctx.epoch(), ctx.record());
@@ -79,17 +79,17 @@ fn note_end_of_log(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// In a switchover, the time until which only a member with the complete log may win. The wait starts when
-/// the leader's shutdown has ended, because a shutdown may take long.
+/// In a switchover, the deadline until which only a member with the complete log may win. It counts from the
+/// end of the leader's shutdown, which may take long, or until then from the start of the switchover.
 fn full_copy_needed_until(ctx: &DecisionContext<'_>) -> Option<Instant> {
     let announced = ctx.record().handover.as_ref().and(ctx.memory.switchover_since)?;
     let ended = ctx.memory.ended_since.filter(|(epoch, _)| *epoch == ctx.epoch()).map(|(_, at)| at);
     Some(ended.unwrap_or(announced).after(switchover::SWITCHOVER_TIMEOUT)).filter(|until| ctx.now < *until)
 }
 
-/// Whether a candidate at this position lacks at most `maxLag`. `leader` is the recorded leader's vote: the
-/// end of its log, which it reports once it is sealed. A vote from a later life of that member is only a
-/// lower bound of what the recorded life wrote.
+/// Whether a candidate at `position` is at most `maxLag` behind the leader. `leader` is the recorded leader's
+/// vote: the end of its log, which it reports once it is sealed. If the vote comes from a later life than the
+/// one in the record, it is only a lower bound of what the leader wrote.
 pub(super) fn is_within_max_lag(
     ctx: &DecisionContext<'_>,
     position: Position,
@@ -108,9 +108,9 @@ pub(super) fn is_within_max_lag(
     }
 }
 
-/// Does nothing in production. If a simulator switches off the safety rule `OwnLease` or
-/// `DeadlineBeforeRequest`, merely reading the lease gives authority. That is unsafe: only a won swap may
-/// give authority ([`crate::Memory::won`]).
+/// Does nothing in production, where only a successful swap gives authority ([`crate::Memory::won`]). If a
+/// simulator switches off the safety rule `OwnLease` or `DeadlineBeforeRequest`, this function makes the
+/// lease count from when it was read, which is unsafe.
 pub(super) fn observe_lease(ctx: &mut DecisionContext<'_>) {
     let (Some(version), rules) = (ctx.snapshot.version, &ctx.memory.rules) else { return };
     let forgotten = ctx.memory.lease_from.is_none() && !rules.hold(Rule::OwnLease);
@@ -137,9 +137,9 @@ pub(super) fn authority_ends_at(ctx: &DecisionContext<'_>) -> Option<Instant> {
 /// known peers must confirm, too, because a peer may have newer settings that make it electable.
 pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     let (now, turn) = (ctx.now, ctx.memory.decision_count);
-    // A peer holds back elections only after an announcement that claims the lead. During the first decision
-    // as the leader, the driver may still resend an older one without that claim. So confirmations count only
-    // from the second consecutive decision as the leader.
+    // A peer holds back elections only after an announcement in which this member claims to lead. During the
+    // first decision as the leader, the driver may still resend an older announcement without that claim. So
+    // confirmations count only from the second consecutive decision as the leader.
     let again = std::mem::replace(&mut ctx.memory.last_leading_decision, turn) + 1 == turn;
     let announces_lead_since = ctx.memory.announces_lead_since.take().unwrap_or(now);
     ctx.memory.announces_lead_since = again.then_some(announces_lead_since);
@@ -156,7 +156,7 @@ pub(super) fn observe_confirmations(ctx: &mut DecisionContext<'_>) {
     ctx.memory.granted_at = ctx.memory.granted_at.max(Some(oldest));
 }
 
-/// Whether the lease has expired, which can happen before its leader has even started.
+/// Whether the lease has expired. That can happen even before the leader has started PostgreSQL.
 pub(super) fn lease_is_over(ctx: &DecisionContext<'_>) -> bool {
     ctx.record().lease_millis.is_some_and(|millis| ctx.now >= lease_ends(ctx, millis))
 }

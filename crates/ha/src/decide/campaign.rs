@@ -27,7 +27,7 @@ use super::{forced_promotion, suspicion};
 
 /// How long a candidate delays its swap for each better candidate, so that the best one wins.
 const RANK_DELAY: Duration = Duration::from_millis(300);
-/// The extra delay of a candidate that will be restarted soon, or when a switchover names another member.
+/// A candidate's extra delay if it will be restarted soon, or if a switchover names another member.
 const UNWANTED_DELAY: Duration = Duration::from_millis(700);
 
 /// Lets a standby suspect the leader, seal itself, and run for election. If `certain` holds a reason, the
@@ -51,8 +51,8 @@ pub(super) fn run_campaign(
     }
     let sealed = ctx.view.promise.sealed_below > epoch;
     if !sealed {
-        // A member seals itself even if it may not become the leader. Otherwise an election could lack a
-        // quorum (patroni#3662).
+        // In synchronous mode, a voter seals itself even if it is not electable. Otherwise an election could
+        // lack a quorum (patroni#3662).
         let needed = voter && !ctx.record().has_lease();
         let stands = (voter || forced) && (needed || ctx.is_electable());
         if suspects && !stands {
@@ -89,8 +89,8 @@ pub(super) fn run_campaign(
     if ctx.view.terminating || ctx.snapshot.version.is_none() {
         return true;
     }
-    // The leader is alive. Give it time to raise its epoch to this member's seal, so that this member can
-    // follow again. The wait is limited, because the leader may be unable to write the record.
+    // If the leader is not suspected, give it time to raise its epoch to this member's seal, so that this
+    // member can follow again. The wait is limited, because the leader may be unable to write the record.
     let patience = ctx.view.settings.detection;
     let sealed_at = ctx.memory.sealed_since.map_or(ctx.now, |(_, at)| at);
     if !suspects && ctx.now.since(sealed_at) < patience {
@@ -161,7 +161,7 @@ fn delay_for_better_candidates(
 ) -> Duration {
     let settings = &ctx.view.settings;
     let wanted = ctx.record().handover.as_ref().and_then(|handover| handover.to.clone());
-    // A member that still has to replay WAL would keep clients waiting.
+    // A member that still has to replay WAL ranks lower, because as leader it would keep clients waiting.
     let slow: BTreeSet<MemberName> = ctx
         .fresh_peers()
         .filter(|said| said.condition == Condition::Starting || said.backlog)

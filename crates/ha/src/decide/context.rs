@@ -109,7 +109,7 @@ impl<'a> DecisionContext<'a> {
         self.memory.epoch_seen.map_or(self.now, |(_, at)| at)
     }
 
-    /// The identity that the record gets when this life of the member becomes the leader.
+    /// This life of the member, as the record would name it if it became the leader.
     pub(super) fn this_life(&self) -> LeaderId {
         LeaderId {
             name: self.me().name.clone(),
@@ -129,8 +129,8 @@ impl<'a> DecisionContext<'a> {
             .is_some_and(|leader| leader.member() == *self.me() && leader.boot == self.view.boot)
     }
 
-    /// Whether no older process of this volume can still lead: this life is the recorded one, or it holds the
-    /// volume's lock and the recorded life ran on the same node or has stopped cleanly (§2).
+    /// Whether no older life of this member can still lead. Either the record names this life, or this life
+    /// holds the volume's lock and the recorded life ran on the same node or has stopped cleanly (§2).
     pub(super) fn excludes_older_lives(&self) -> bool {
         let Some(leader) = self.record().leader.as_ref() else { return false };
         leader.boot == self.view.boot
@@ -152,7 +152,7 @@ impl<'a> DecisionContext<'a> {
             .map(|peer| &peer.announcement)
     }
 
-    /// The peer that the record names as the leader, whichever life of that member was heard last.
+    /// The peer that the record names as the leader. Its announcement may be from any life of that member.
     pub(super) fn leader_peer(&self) -> Option<&'a Peer> {
         let leader = self.record().leader.as_ref()?;
         self.view.peers.get(&leader.name).filter(|peer| peer.announcement.member == leader.member())
@@ -164,9 +164,9 @@ impl<'a> DecisionContext<'a> {
 
     /// Whether these sealed members satisfy every electorate (I4).
     ///
-    /// The seal of an electorate's leader satisfies that electorate alone, but only if no older life of that
-    /// leader can still lead. `leader_counts` means that no older life of the recorded leader can. `doubtful`
-    /// lists the other sealed members that may have such an older life.
+    /// An electorate is also satisfied by just the seal of its own leader, if no older life of that member
+    /// can still lead. For the leader that the record names, `leader_counts` says that this condition holds.
+    /// For any other sealed member, it holds unless the member is in `doubtful`.
     pub(super) fn satisfies_electorates(
         &self,
         sealed: &BTreeSet<MemberId>,

@@ -27,7 +27,7 @@ pub(super) fn relation(record: &Record, end: Position) -> Relation {
     }
 }
 
-/// The LSN up to which a log with this end equals the leader's. `None` if the history is too short.
+/// The LSN up to which the log that ends at `end` equals the leader's. `None` if the history is too short.
 pub(super) fn agreement(record: &Record, end: Position) -> Option<Lsn> {
     timeline_path(record, end).find_map(|ours| {
         let theirs =

@@ -3,8 +3,8 @@
 //! An election must satisfy every electorate in the record, but a commit needs only the one that
 //! `synchronous_standby_names` ("the names") currently lists. So a change has three steps. First the new
 //! electorate is added to the record. Then the names are set. Last, the old electorates are removed from the
-//! record. That step waits until the names are certainly in effect, and a quorum of the new electorate has
-//! flushed everything written until then. Only streaming members are added (I8, I9).
+//! record. The last step waits until the names are certainly in effect, and a quorum of the new electorate
+//! has flushed all WAL from before they took effect. Only streaming members are added (I8, I9).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -131,9 +131,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // The names of the previous change are still being set. If a change from electorate A to B were
-            // reversed now, A's names would seem to be in effect already. The leader would then remove B from
-            // the record, just as B's names take effect.
+            // The previous change, from electorate A to B, is still setting its names. If the leader went
+            // back to A now, it would still see A's names and take that change for complete. It would then
+            // remove B from the record, just as B's names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -198,7 +198,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             && settings.electable.contains(&member.name)
             && !settings.is_leaving(&member.name)
             && !said.terminating
-            // A standby that is not consistent yet can neither report its WAL position nor be elected.
+            // A starting standby without a timeline can neither report its WAL position nor be elected.
             && (said.condition != Condition::Starting || said.timeline.is_some())
             && said.sealed_below <= ctx.epoch();
         if !eligible {

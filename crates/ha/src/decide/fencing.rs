@@ -35,8 +35,8 @@ pub(super) fn fence_unresponsive_server(ctx: &mut DecisionContext<'_>) -> bool {
     true
 }
 
-/// Whether PostgreSQL does not answer and was a primary when it last did. If it has never answered this agent
-/// but the promise says that this life has led, it counts as a primary after the `fence` timeout.
+/// Whether PostgreSQL does not answer and was a primary when it last answered. If it never answered this
+/// agent, it counts as a primary after the `fence` timeout, provided the promise says that this life has led.
 fn is_unresponsive_primary(ctx: &mut DecisionContext<'_>) -> bool {
     let unknown = matches!(ctx.view.postgres, Postgres::Unknown { .. });
     if !unknown && ctx.view.postgres != Postgres::Starting {
@@ -76,7 +76,7 @@ fn stop_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primar
 /// does not answer.
 pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Option<&Primary>) -> bool {
     let now = ctx.now;
-    // If the agent has restarted while its primary kept running, authority begins with its first decision.
+    // For a primary that outlived an agent restart, authority begins at the new agent's first decision.
     let first_decision = ctx.memory.first_decision_at.unwrap_or(now);
     let started = *ctx.memory.authority_at.get_or_insert(first_decision);
     if !ctx.holds(Rule::Fencing) {
@@ -117,8 +117,8 @@ pub(super) fn fence_without_authority(ctx: &mut DecisionContext<'_>, primary: Op
     false
 }
 
-/// The latest instant at which as many standbys as a commit needs had heard this leader and were unsealed. No
-/// election can have been won by then, because the remaining standbys are too few.
+/// The latest instant at which enough standbys for a commit had heard from this leader and had not sealed
+/// against its epoch. No election can have been won by then, because the other standbys are too few.
 fn newest_confirmation(ctx: &DecisionContext<'_>, primary: Option<&Primary>) -> Option<Instant> {
     let newest = ctx.record().current_electorate()?;
     let (members, acks): (BTreeSet<Incarnation>, u32) = match primary.map(|primary| &primary.names) {

@@ -5,10 +5,10 @@
 //! named member first gives a normal, safe election time to succeed, and refuses while another member has a
 //! longer log. When it wins, it writes into the record what was lost.
 //!
-//! After the promotion, only this member's copy of the data counts. Until enough standbys have flushed the
-//! first WAL of the new epoch, every election needs this member's seal, so that a further failover cannot
-//! lose the commits in that copy as well. WAL that other members hold beyond its log has diverged, as after
-//! any promotion. See the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
+//! After the promotion, the new leader's copy is the only valid one. Until enough standbys have flushed the
+//! first WAL of the new epoch, every election needs that leader's seal, so that a further failover cannot
+//! lose the commits in its copy as well. Other members' WAL beyond the new leader's log has diverged, as
+//! after any promotion. See the tests `forced_*` and the simulator's deliberate bugs (mutations) `force-*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -102,7 +102,7 @@ pub(super) fn others_had_time(ctx: &mut DecisionContext<'_>) -> bool {
     ctx.now >= due
 }
 
-/// Orders the swap. Only this member's copy counts from here, so its own electorate replaces all older ones.
+/// Requests the swap to become leader. Only this member's copy stays valid, so older electorates are dropped.
 pub(super) fn swap_to_win(
     ctx: &mut DecisionContext<'_>,
     mut next: Record,

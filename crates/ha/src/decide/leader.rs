@@ -52,9 +52,9 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     electorate_change::change_electorate(ctx, primary);
 }
 
-/// Orders slots and roles for every peer that was heard recently, so that an empty volume can be cloned at
-/// once. A slot for a silent member would only retain WAL. While the gate is closed, the slots and roles of
-/// members outside the electorate are postponed for a short time.
+/// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with
+/// an empty volume can clone at once. A slot for a silent member would only retain WAL. While the gate is
+/// closed, members outside the electorate are postponed for a short time, so that it opens sooner.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -76,8 +76,8 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Sets `synchronous_standby_names` from the record's newest electorate, so the record always changes before
 /// the setting does (I9).
 ///
-/// The record must come from the API server. The copy in the promise may name an electorate that has since
-/// been removed, and an election could miss the commits that such an electorate acknowledges.
+/// The record must come from the API server (only then has it a `version`). The record kept in the promise
+/// may name an electorate that has since been removed, and an election could miss commits acknowledged by it.
 fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.snapshot.version.is_none() && ctx.holds(Rule::NamesOfReadRecord) {
         return;
@@ -92,9 +92,9 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 /// Allows other members to rewind to this leader once its epoch is committed, which means that the record has
 /// a `fence_xid` (I12).
 ///
-/// Under `whenShort: block` the electorate keeps members that must rewind before they can flush anything. If
-/// the epoch cannot be committed without them, they may rewind earlier. This puts their copies at risk, but
-/// no acknowledged commit, and the cluster would otherwise be stuck forever.
+/// Under `whenShort: block` the electorate keeps members that must rewind before they can flush anything, so
+/// the epoch may never be committed without them. Rewinds are therefore also allowed after `shrink_after`.
+/// This risks their copies, but no acknowledged commit, and the cluster would otherwise be stuck forever.
 fn offer_as_rewind_source(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let committed = ctx.record().fence_xid.is_some();
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after);
@@ -146,8 +146,8 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if ctx.view.route == (Route::Here { epoch }) {
         ctx.memory.published = Some(epoch);
     } else if !(ctx.view.terminating && ctx.memory.published == Some(epoch)) {
-        // A terminating pod still leads for a moment (K3), but does not restore its route once it is removed.
-        // Each change of the EndpointSlice would delay the change to the new leader (K4).
+        // A terminating pod still leads for a moment (K3), but does not publish a removed route again: each
+        // change of the EndpointSlice would delay the one that points it at the new leader (K4).
         ctx.order(RouteAction::Publish { epoch });
     }
 }

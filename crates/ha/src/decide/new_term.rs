@@ -92,9 +92,9 @@ pub(super) fn new_electorate(
         .fresh_peers()
         .filter(|said| !said.terminating && !settings.is_leaving(&said.member.name))
         .filter(|said| settings.electable.contains(&said.member.name))
-        // Leave out members that must rewind first: they cannot acknowledge before the epoch is committed
-        // (I12). In a switchover, the new leader is known before its peers have sealed and voted. So also
-        // accept a member that is about to seal, if its log is not longer than the new leader's.
+        // Leave out members whose vote shows that they must rewind: they cannot acknowledge before the epoch
+        // is committed (I12). In a switchover, a peer may not have sealed and voted yet. Accept it if it is
+        // about to seal (it suspects the old leader) and its log is not longer than the new leader's.
         .filter(|said| match votes.get(&said.member) {
             Some(vote) => relation(next, vote.position) == Relation::InLine,
             None => {

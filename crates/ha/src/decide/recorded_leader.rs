@@ -29,7 +29,7 @@ use super::switchover;
 
 /// How long a crashed leader waits for its standbys to elect a successor before it restarts.
 const CRASH_GRACE: Duration = Duration::from_secs(1);
-/// Replaces `CRASH_GRACE` when enough standbys are already sealed.
+/// Used instead of `CRASH_GRACE` when enough standbys are already sealed to elect a successor.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
 pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
@@ -63,9 +63,9 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
 /// Whether this life holds a fence token for the record's epoch and may still use it.
 ///
 /// The token is void if the member sealed itself against that epoch while it waited for the swap's response,
-/// because the seal may count in the next election (I2). The token is also void if the member has already led
-/// in that epoch, because it told its peers to elect a successor when its PostgreSQL went down. That applies
-/// to the token from a lease renewal, since only a member that already leads renews.
+/// because the seal may count in the next election (I2). It is also void if the member has already led in
+/// that epoch, because the member told its peers to elect a successor when its PostgreSQL went down. So the
+/// token from a lease renewal is always void: only a member that already leads renews.
 fn holds_token(ctx: &DecisionContext<'_>) -> bool {
     let bound = !ctx.holds(Rule::SealBindsToken) || ctx.view.promise.sealed_below <= ctx.epoch();
     let fresh = ctx.memory.led < Some(ctx.epoch()) || !ctx.holds(Rule::StartOnce);
@@ -75,9 +75,9 @@ fn holds_token(ctx: &DecisionContext<'_>) -> bool {
         && ctx.memory.won.as_ref().is_some_and(|token| token.epoch() == ctx.epoch())
 }
 
-/// Whether the fence token may still arrive, because a watch can show this member as the leader before its
-/// swap is answered. The member must wait for the token. If it sealed itself, it would have to win again. If
-/// it told its peers to elect a successor, the late token could make it lead beside that successor.
+/// Whether the fence token may still arrive: a watch can show this member as the leader before its swap is
+/// answered. The member must then wait. Sealing itself would void the token and force another election. If it
+/// told its peers to elect a successor, the late token could make it lead beside that successor.
 fn awaits_token(ctx: &DecisionContext<'_>) -> bool {
     ctx.view.swapping
         && ctx.names_this_life()
@@ -94,7 +94,7 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         && view.promise.bootstrap != Bootstrap::Empty;
     if holds_token(ctx) && completed && !view.terminating {
         if asynchronous::lease_is_over(ctx) {
-            // The response was so late that the lease has already expired, so swap again.
+            // The swap was answered so late that the lease it won has already expired. Swap again.
             raise_epoch(ctx);
         } else {
             start_primary(ctx);
@@ -178,7 +178,7 @@ fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
     if ctx.satisfies_electorates(&sealed, false, &BTreeSet::new()) { ELECTION_GRACE } else { CRASH_GRACE }
 }
 
-/// Raises the epoch on the same timeline. That is safe because this log holds every acknowledged commit (§4).
+/// Raises the epoch on the same timeline. Safe because this member's WAL has every acknowledged commit (§4).
 fn raise_epoch(ctx: &mut DecisionContext<'_>) {
     let sealed = ctx.fresh_peers().map(|said| said.sealed_below).max().unwrap_or_default();
     let epoch = ctx.epoch().next().max(ctx.view.promise.sealed_below).max(sealed);
@@ -261,8 +261,8 @@ fn decide_in_recovery(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     campaign::run_campaign(ctx, standby, Some(why));
 }
 
-/// Promotes this standby, once, and only if its log still ends where it did when it was elected (§4 steps 6
-/// and 7).
+/// Promotes this standby, at most once per fence token, and only if its WAL still ends where it did at the
+/// election (§4 steps 6 and 7).
 fn promote(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     let record = ctx.record();
     if standby.upstream.is_some() || standby.streaming {

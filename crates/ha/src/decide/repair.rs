@@ -19,8 +19,8 @@ use super::context::DecisionContext;
 use super::divergence::{Relation, agreement, relation};
 use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
 
-/// Until the new leader has committed its epoch (§4 step 9), members begin their rewinds this far apart, so
-/// that each hears whether another has begun.
+/// The interval between the rewinds of different members until the new leader has committed its epoch
+/// (§4 step 9). It gives each member time to hear that another has begun to rewind.
 const REWIND_STAGGER: Duration = Duration::from_secs(2);
 /// How long a standby must seem to have diverged before it counts as diverged.
 const DIVERGENCE_DELAY: Duration = Duration::from_secs(3);
@@ -57,8 +57,8 @@ pub(super) fn clone_anew(ctx: &mut DecisionContext<'_>) {
     }
 }
 
-/// Counts the starts of a rewound directory while its leader is serving. Several failed starts mean that this
-/// leader cannot make the directory consistent.
+/// Counts a start as a repair attempt if the directory is rewound but not yet consistent and its leader is
+/// serving. Several failed starts mean that this leader cannot make the directory consistent.
 pub(super) fn count_start(ctx: &mut DecisionContext<'_>) {
     if ctx.view.promise.catching_up.is_some() && serving_leader(ctx).is_some() {
         ctx.memory.repair_attempts += 1;
@@ -100,7 +100,7 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
         replace_copy(ctx, false);
         return true;
     }
-    // The local files may hold more than was replayed, so first find the end of the log by sealing.
+    // The WAL files may hold more than was replayed. Seal first, which also measures where they end.
     ctx.because(Reason::WaitingForEndOfLog);
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
@@ -129,7 +129,7 @@ fn leader_wal_begins(ctx: &DecisionContext<'_>) -> Option<Lsn> {
     ctx.leader_peer()?.announcement.wal_begins
 }
 
-/// Rewinds or replaces this copy, which holds WAL that the leader's lacks.
+/// Rewinds or replaces this copy, which holds WAL that the leader lacks.
 pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     ctx.because(Reason::Diverged { mine });
     // A rewound directory replays from before the fork, so the leader must still have the WAL from there on.
@@ -155,10 +155,10 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
 
 /// Stops PostgreSQL, so that a clone can replace this copy.
 ///
-/// The copy is intact, and an election may depend on it. So this member first waits for the leader to remove
-/// it from the electorate for not streaming. With `whenShort: block` the leader cannot do that while too few
-/// other standbys stream. In that case the wait times out, and the driver keeps the old copy until the new
-/// one is complete.
+/// The copy is intact, and an election may depend on it. So this member first waits until the leader removes
+/// it from the electorate because it does not stream. With `whenShort: block` the leader cannot do that while
+/// too few other standbys stream. The wait then times out and the clone begins anyway, but the driver keeps
+/// the old copy until the new one is complete.
 fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
     let counted = ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
     let since = *ctx.memory.cannot_follow_since.get_or_insert(ctx.now);
@@ -175,8 +175,8 @@ fn replace_copy(ctx: &mut DecisionContext<'_>, diverged: bool) {
 /// Whether this member may rewind before the epoch is committed.
 ///
 /// Members rewind one at a time, so that only one copy is lost if the leader dies meanwhile. The members that
-/// are needed to commit the epoch go first, and other electable members later. The leader gives its
-/// permission to all members at once, so each waits for its own time slot.
+/// are needed to commit the epoch go first, and other electable members later. The leader announces
+/// `rewind_source` to all members at once, so each waits for its own time slot, in the order of their names.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
     let before = settings.electable.iter().filter(|name| **name < ctx.me().name).count();
@@ -190,8 +190,8 @@ fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
         && ctx.fresh_peers().all(|said| said.condition != Condition::Cloning)
 }
 
-/// Returns the leader if rewinding to it is allowed: its epoch is committed, and its control file shows the
-/// recorded timeline (I12).
+/// Returns the leader if rewinding to it is allowed: its control file shows the recorded timeline, and either
+/// its epoch is committed or `may_rewind_before_commit` allows it (I12).
 fn rewind_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     let upstream = serving_leader(ctx)?;
     if !ctx.holds(Rule::RewindAfterCommit) {
@@ -227,10 +227,10 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 
 /// Returns the leader if this directory may be replaced with a clone of it.
 ///
-/// Usually a third member must be streaming from the leader (S6). After a timeout, it is enough that the
-/// leader has committed its epoch, or needs this member in order to commit it. The leader's log then holds
-/// every commit that was ever acknowledged. Elections stay safe during the clone, because this member reports
-/// no position until its new copy is consistent.
+/// Usually another standby must be streaming from the leader (S6). After a timeout, it is enough that the
+/// leader has committed its epoch, or needs this member in order to do so. In both cases the leader's log
+/// holds every transaction that was ever acknowledged. Elections stay safe during the clone, because this
+/// member reports no position until its new copy is consistent.
 fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     if !may_follow(ctx) {
         return None;

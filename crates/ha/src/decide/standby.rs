@@ -63,7 +63,7 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
 }
 
 /// Stops a terminating member, after giving the leader time to remove it from the electorate. Returns true if
-/// the decision is complete.
+/// the caller has nothing left to decide.
 fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     let since = ctx.memory.terminating_since.unwrap_or(ctx.now);
     match &ctx.view.postgres {
@@ -110,7 +110,7 @@ fn clone_leader(ctx: &mut DecisionContext<'_>) {
 fn start_stopped_standby(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     ctx.memory.acting = None;
     if ctx.view.promise.bootstrap == Bootstrap::Unrecorded {
-        // Another member was recorded first. This directory has never served a client.
+        // Another member's initdb result got into the record first. Ours never served a client: wipe it.
         ctx.because(Reason::NeverRecorded);
         ctx.order_paced(RETRY_INTERVAL, ServerAction::WipeUnrecorded);
         return;
@@ -132,8 +132,8 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 }
 
 /// Whether this member delays starting PostgreSQL, to leave shared disks and CPUs to a new leader. Only
-/// members outside the electorate wait, and only briefly. If the electorate has fewer standbys than the
-/// configured `acks`, the wait ends as soon as the leader has committed the epoch by recording `fence_xid`.
+/// members outside the electorate wait, and only briefly. An electorate that requires fewer `acks` than
+/// configured lacks standbys, so then the wait ends once the leader has recorded `fence_xid` (§4 step 8).
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -191,15 +191,15 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
             }
             return;
         }
-        // The same log continues under a higher epoch, without a fork.
+        // Same leader and timeline, but a new life or epoch: the log has not forked, so just follow.
         if upstream.member == leader.member() && standby.timeline == record.timeline {
             if let Some(upstream) = serving {
                 follow_upstream(ctx, upstream);
             }
             return;
         }
-        // End the old stream: this member then acknowledges nothing of the old epoch, and the end of its log
-        // can be found.
+        // Sealing ends the old stream. This member then acknowledges nothing of the old epoch, and its log
+        // stops growing, so the agent can find where it ends.
         ctx.because(Reason::Superseded { epoch: record.epoch });
         ctx.order(ServerAction::Seal { below: record.epoch });
         return;
@@ -219,7 +219,7 @@ fn follow_leader(ctx: &mut DecisionContext<'_>, standby: &Standby) {
     match relation(record, end) {
         Relation::InLine => follow_upstream(ctx, upstream),
         Relation::Ahead => ctx.wait_for(Awaited::RecordOfTimeline),
-        // If the server stopped now, it would have to replay everything again before the rewind.
+        // A rewind stops the server. Finish the replay first, or it must be redone before the rewind.
         Relation::Diverged if standby.has_backlog() => ctx.wait_for(Awaited::Recovery),
         Relation::Diverged => repair::repair_diverged(ctx, end),
     }

@@ -2,8 +2,8 @@
 //! (§4 steps 1 and 2).
 //!
 //! A suspicion is not binding: the member announces it and withdraws it at the leader's next sign of life. A
-//! member seals itself only when the members that suspect the leader or are sealed could satisfy every
-//! electorate. So a single isolated member does not disturb a healthy cluster (test
+//! member seals itself only when those that suspect the leader or are sealed are enough, in every electorate,
+//! to win an election. So a single isolated member does not disturb a healthy cluster (test
 //! `a_lonely_suspicion_seals_nothing`).
 
 use std::collections::BTreeSet;
@@ -66,9 +66,9 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
     None
 }
 
-/// Whether the leader has named a successor and is about to stop. A standby whose stream then ends need not
-/// wait another tenth of a second for all processes of the leader to exit. If the stream broke for another
-/// reason, the switchover is under way anyway.
+/// Whether the leader has named a successor and is about to stop. A standby then suspects the leader as soon
+/// as its stream ends, instead of waiting another tenth of a second for all of the leader's processes to
+/// exit. If the stream broke for another reason, the switchover is under way anyway.
 fn switches_over_to_successor(record: &Record) -> bool {
     record.handover.as_ref().is_some_and(|handover| handover.to.is_some())
 }

@@ -1,9 +1,9 @@
 //! Switchovers, and the termination of the leader's pod (§4 "planned switchover", K3, K16).
 //!
 //! The leader names its successor in the record, stops cleanly, seals itself, and reports the end of its
-//! shutdown checkpoint. That report covers every commit of the leader, so the election needs no other seal
-//! from its electorates, and a single standby with the complete log wins at once. Because the successor is
-//! named in advance, it can prepare while the leader stops, and the other standbys let it go first.
+//! shutdown checkpoint. Every commit of the leader lies before that position, so the election needs no seals
+//! from the standbys in the leader's electorates, and a single standby with the complete log wins at once.
+//! Naming the successor in advance lets it prepare while the leader stops, and go before the other standbys.
 //!
 //! A leader does not stop for a requested switchover until a successor is available. If its pod is
 //! terminating, the leader stops even without a successor.

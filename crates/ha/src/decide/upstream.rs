@@ -1,4 +1,4 @@
-//! Whether the recorded leader can be followed now, and whether this member may follow it.
+//! Checks that the record's leader is serving, and that this member's promise allows following it.
 
 use std::time::Duration;
 

@@ -51,7 +51,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Applies one line of the log. For a decision, returns this code's decision and the logged one.
+    /// Applies one log line. For `Decided`, returns what `decide` says now, and the logged decision.
     pub fn apply_line<D>(&mut self, line: ReadLine<D>) -> Option<(Decision, D)> {
         match line {
             ReadLine::Started { lease_from } => {

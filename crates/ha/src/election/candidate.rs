@@ -12,8 +12,8 @@ use super::times::Times;
 use crate::rules::{Rule, Rules};
 use crate::types::Instant;
 
-/// After this many renewals, the holder removes all other candidates from the list. Those that still run add
-/// themselves again.
+/// After this many renewals, the holder removes all others from the Lease's list of candidates. Those that
+/// are still alive add themselves again.
 const RENEWALS_PER_CLEANUP: u32 = 60;
 /// A candidate lets at most this many candidates of higher priority go first.
 const MAX_RANK: u32 = 5;
@@ -75,7 +75,7 @@ pub struct Candidate {
     highest: u64,
     /// The TTL of the last holder that was seen.
     last_ttl: Duration,
-    /// The highest renewal count ever seen. It keeps [`ElectionRecord::stamp`] unique, even across a deletion.
+    /// The highest renewal count seen. Keeps [`ElectionRecord::stamp`] unique even if the Lease is deleted.
     last_renewal: u64,
     abstains_until: Option<Instant>,
     successor: Option<String>,
@@ -196,9 +196,8 @@ impl Candidate {
     }
 
     /// Creates the missing Lease. A leader recreates it with its own term. Any other candidate creates it
-    /// without a holder, because the Lease may just have been deleted while its holder still acts. The
-    /// creator then waits for one TTL before it takes the Lease. An unchanged version proves that nobody took
-    /// the Lease meanwhile.
+    /// without a holder, because the deleted Lease's holder may still act, and takes it one TTL later. That
+    /// write succeeds only on an unchanged version, which proves that nobody took the Lease meanwhile.
     fn create_lease(&self, now: Instant) -> Next {
         if self.leads(now) {
             return Next::Ask(Request::Create(Content {
@@ -252,7 +251,7 @@ impl Candidate {
         }
         let replace = |content| Next::Ask(Request::Replace { on: record.version.clone(), content });
         if self.leads(now) {
-            // The Lease was recreated while this candidate leads, so its term continues.
+            // The Lease was recreated during this candidate's term. Take it back with the same epoch.
             return replace(Content { epoch: Some(self.epoch), ..self.content_as_holder(Some(record)) });
         }
         if self.runs_for_election(now) && now >= due {
@@ -300,7 +299,7 @@ impl Candidate {
         recorded.unwrap_or(self.times.ttl)
     }
 
-    /// How long this candidate lets better ones go first.
+    /// How long this candidate waits so that those of higher priority go first.
     fn stagger(&self, record: &ElectionRecord) -> Duration {
         let better = record.content.candidates.iter().filter(|(identity, other)| {
             other.priority > self.priority && record.content.holder.as_ref() != Some(identity)
@@ -368,8 +367,8 @@ impl Candidate {
         content
     }
 
-    /// Transfers the Lease to `to`, a candidate's name or identity, or else to the best candidate. This
-    /// candidate stops acting now, even if the request fails, and does not run for election for one TTL.
+    /// Transfers the Lease to the candidate whose name or identity is `to`, or to the best one if `None`.
+    /// This candidate stops acting now, even if the request fails, and does not run for election for one TTL.
     ///
     /// # Errors
     ///
@@ -383,7 +382,7 @@ impl Candidate {
         self.release(now).ok_or(NotInOffice::NotLeading)
     }
 
-    /// The identity of another candidate with that name or identity.
+    /// The identity of another candidate whose name or identity is `to`.
     ///
     /// # Errors
     ///

@@ -27,7 +27,7 @@ pub struct Content {
     pub renewal: u64,
     /// How long the holder must be silent before another candidate may take over.
     pub ttl: Option<Duration>,
-    /// The identity that a released Lease was handed to.
+    /// The identity of the candidate to which the last holder handed the Lease when it released it.
     pub successor: Option<String>,
     /// The listed candidates, by identity.
     pub candidates: BTreeMap<String, Candidacy>,
@@ -41,7 +41,7 @@ pub struct ElectionRecord {
 }
 
 impl ElectionRecord {
-    /// The version as a number, if it is one. Versions of one Kubernetes kind grow, even across deletions.
+    /// The version as a number, if it is one. It grows even if the Lease is deleted and created again.
     pub(super) fn number(&self) -> Option<u64> {
         self.version.0.parse().ok()
     }
@@ -80,7 +80,7 @@ pub enum ElectionAnswer {
     Missing,
     /// The write succeeded and created this version.
     Written(Version),
-    /// The write conflicted with another version, which may be this candidate's own earlier write.
+    /// The write was refused because the Lease had changed, possibly by this candidate's own earlier write.
     Lost,
     /// The request may or may not have taken effect.
     Unknown,

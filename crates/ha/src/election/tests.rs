@@ -203,7 +203,7 @@ impl SearchState {
 /// candidate leads, and the first state with two leaders.
 fn explore(times: Times, rules: Rules, bounds: SearchBounds) -> (usize, usize, Option<SearchState>) {
     let mut seen = HashSet::new();
-    // Store only a 64-bit hash of each state. At this size, the chance of a collision is about 10^-12.
+    // Store only a 64-bit hash of each state. With so few states, a collision has a chance of about 10^-12.
     let hash = |world: &SearchState| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
     let mut taken_over = 0;
     let mut open = vec![SearchState::new(times, rules)];
@@ -340,7 +340,7 @@ fn a_lease_that_is_missing_again_is_waited_for_again() {
     assert_eq!(asked(&one, second(20)), None);
 }
 
-/// Two successive empty Leases differ only in their versions.
+/// An empty Lease and its empty replacement differ only in version, so a new version must restart the wait.
 #[test]
 fn an_empty_lease_in_the_place_of_an_empty_one_is_waited_for_anew() {
     let mut one = candidate();

@@ -17,7 +17,7 @@ pub struct Times {
     pub(super) call: Duration,
 }
 
-/// Why times are refused: two candidates could act as leader at once, or none could for a long time.
+/// Why a `Times` is invalid: two candidates could lead at once, or there could be no leader for a long time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
     /// The API server could not answer in time.
@@ -26,7 +26,7 @@ pub enum InvalidTimes {
     /// Replacing a crashed leader would take too long.
     #[error("a TTL of {0:?} is too long: one hour is the most")]
     TooLong(Duration),
-    /// A silent holder could still act when another one takes over.
+    /// A holder that cannot renew the Lease could still act as leader when another candidate takes over.
     #[error("the deadline leaves no room for clocks that run at different rates")]
     DeadlineTooLate,
     /// A single lost response would end a term.
@@ -80,7 +80,7 @@ impl Times {
         self.ttl
     }
 
-    /// How long the holder acts after the start of its last request that surely succeeded.
+    /// How long the holder may act as leader, counted from the start of its last confirmed request.
     pub fn deadline(&self) -> Duration {
         self.deadline
     }
@@ -100,7 +100,7 @@ impl Times {
         self.call
     }
 
-    /// How long a candidate delays its attempt to take the Lease for each candidate with a higher priority.
+    /// Before it tries to take the Lease, a candidate waits this long per candidate of higher priority.
     pub(super) fn stagger(&self) -> Duration {
         (self.ttl / 50).min(Duration::from_millis(100))
     }

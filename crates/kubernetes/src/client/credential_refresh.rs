@@ -34,7 +34,7 @@ pub struct ApiRequest {
 
 pub trait RequestObserver: Send + Sync {
     fn request_ended(&self, request: ApiRequest);
-    /// Gets true when the API server refuses even renewed credentials, and false when it accepts them again.
+    /// `refused` is true when the API server refuses even renewed credentials, false once it accepts them.
     fn credentials_refused(&self, refused: bool);
 }
 

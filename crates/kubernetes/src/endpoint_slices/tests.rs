@@ -136,7 +136,7 @@ async fn a_deleted_slice_is_made_again_and_an_unchanged_one_left_alone() {
     );
 }
 
-/// Starting from an earlier read saves a request, but does not weaken the check of the epoch (S5).
+/// `publish_over` saves a GET by reusing a slice that was read earlier, but still checks the epoch (S5).
 #[tokio::test]
 async fn a_slice_that_was_read_earlier_is_written_at_once_unless_it_has_changed() {
     let (slices, _, log) = slices(|_, _| None);

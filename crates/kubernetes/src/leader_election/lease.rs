@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(read_record(&lease).content.ttl, Some(Duration::from_secs(3)));
     }
 
-    /// While an application is upgraded, candidates of both versions compete for the same Lease.
+    /// During an upgrade, candidates of an older release and of this one compete for the same Lease.
     #[test]
     fn leases_of_released_versions_are_read() {
         for sample in crate::samples::samples("elections") {

@@ -130,7 +130,7 @@ async fn a_deleted_record_is_missing_and_never_created_by_a_swap() {
     assert_eq!(posts, 1, "only the initial creation");
 }
 
-/// Annotation and spec must agree, and the Lease must have the recorded UID (K20).
+/// The record in the Lease's annotation must match the Lease's spec and UID (K20).
 #[tokio::test]
 async fn tampering_is_detected() {
     let (records, store, _) = record_store(|_, _| None);

@@ -1,8 +1,8 @@
 //! Writes single objects by server-side apply, if they belong to the cluster and have changed.
 //!
-//! An idle cluster must cause no writes (L2). So the applier remembers the content and the version of each
-//! object after its last apply, and applies it again only if either differs. After a restart of the operator,
-//! every object is applied once.
+//! An idle cluster must cause no writes (L2). So for each object the applier remembers the content that it
+//! last applied and the resulting version (`version_of`), and applies again only if the wanted content or the
+//! stored version differs. After a restart of the operator, every object is applied once.
 
 use std::{
     collections::HashMap,
@@ -50,7 +50,7 @@ impl Applier {
         self.calls.get(&cluster.namespace, name).await.map_err(|source| ApplyError::object::<K>(name, source))
     }
 
-    /// Applies an object if it has changed since its last apply. Returns the API server's version of it.
+    /// Applies an object if it has changed since its last apply. Returns it as the API server stores it.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
         let there = self.get::<K>(cluster, &name).await?;
@@ -63,7 +63,7 @@ impl Applier {
                 return Ok(there);
             }
         } else if object.meta().resource_version.is_some() {
-            // The object was deleted since it was read. An apply would recreate it from stale data.
+            // The caller read the object, but it is gone now. An apply would recreate it from stale data.
             return Err(ApplyError::Gone { kind, name });
         }
         let applied = self.calls.apply(FieldManager::OPERATOR, object).await;
@@ -86,7 +86,7 @@ fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), A
         .owner_references()
         .iter()
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
-    // Accept the owner reference without the label, because a user may have removed the label.
+    // Either the owner reference or the cluster label is enough: a user may have removed the label.
     let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),

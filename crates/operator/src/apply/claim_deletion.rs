@@ -20,8 +20,8 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// Deletes the claim with this name and UID, in the version that was read. Returns false and keeps the claim
-/// if the record has changed, the pod was scheduled or replaced, or a lost node has come back.
+/// Deletes the claim with this name and UID, in its `observed` version. Returns false and keeps the claim if
+/// the record has changed, the member's pod was scheduled or replaced, or the volume's lost node is back.
 pub async fn delete_claim(
     calls: &Calls,
     cluster: &ValidatedCluster,

@@ -40,7 +40,7 @@ pub async fn find_refusal(
         Err(error) if is_about_the_object(&error) => return Ok(Some(error.message())),
         Err(error) => return Err(error),
     }
-    // Try the pod that a roll-out would replace first, or the first pod that a stopped cluster would start.
+    // Dry-run the last pod, which a roll-out replaces first. If a stopped cluster has no pods, use pod 0.
     let name = existing.metadata.name.as_deref().map(|cluster| names::pod(cluster, 0));
     let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);

@@ -30,7 +30,7 @@ pub enum ApplyError {
     Gone { kind: String, name: String },
     #[error("cannot render the members' settings")]
     Settings(#[source] SettingsError),
-    /// The API server answers 403 if the storage class does not allow volume expansion.
+    /// If the storage class forbids volume expansion, the API server answers 403 (`ErrorClass::Denied`).
     #[error(
         "storage.size: volume claim {claim} cannot grow; allow it in its storage class (allowVolumeExpansion: true)"
     )]

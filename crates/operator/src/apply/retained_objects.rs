@@ -1,4 +1,4 @@
-//! Patches the metadata of objects that outlive their cluster but are not written by the operator alone.
+//! Patches the metadata of objects that outlive their cluster and that others create or write.
 //!
 //! Kubernetes creates the volume claims and members write the record, so the operator only adds its
 //! annotations to both. Users may choose a password by creating its Secret before they create the cluster, so

@@ -1,4 +1,4 @@
-//! Removes a selector from `pgwrite` and `pgread`, and the endpoints that Kubernetes made from it (K1).
+//! Removes any selector from the Services `pgwrite` and `pgread`, and deletes the endpoints it caused (K1).
 //!
 //! With a selector, Kubernetes routes clients to every matching pod, which may be a standby or another
 //! application. Server-side apply does not remove a field that another user added, and Kubernetes does not
@@ -17,8 +17,8 @@ use serde_json::json;
 
 use crate::writes::merge_patch;
 
-/// Returns true if there was a selector or a foreign EndpointSlice to remove. The caller should then
-/// reconcile again soon, because Kubernetes may be about to write more endpoints.
+/// Returns true if there was a selector to remove, or an EndpointSlice that we do not manage. The caller
+/// should then reconcile again soon, because Kubernetes may be about to write more endpoints.
 pub(super) async fn remove_selector(
     calls: &Calls,
     namespace: &str,

@@ -7,8 +7,8 @@ use kubernetes::{Calls, delete::Deletion};
 use super::{applier::Applier, error::ApplyError};
 use crate::{ownership::is_owned_by, validate::cluster::ValidatedCluster, writes::merge_patch};
 
-/// Applies the StatefulSet and returns true. If its claim template has changed, deletes it instead and
-/// returns false. The pods keep running, and the next reconciliation recreates the StatefulSet.
+/// Applies the StatefulSet and returns true. If the claim template has changed, deletes the StatefulSet
+/// instead and returns false. Its pods keep running, and the next reconciliation recreates it.
 pub(super) async fn apply_stateful_set(
     applier: &Applier,
     cluster: &ValidatedCluster,

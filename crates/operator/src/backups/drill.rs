@@ -94,7 +94,7 @@ async fn create_temporary(
     };
     match writes::create(calls, &temporary).await {
         Ok(_) => Ok(DrillState::Running),
-        // The next reconciliation checks who owns the existing cluster.
+        // The next reconciliation checks whether the existing cluster of that name belongs to this drill.
         Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(DrillState::Running),
         Err(error) if matches!(error.class(), ErrorClass::Denied | ErrorClass::Invalid) => {
             let error = telemetry::report(&error);

@@ -14,7 +14,7 @@ use kube::ResourceExt as _;
 
 use crate::ownership::owner_reference;
 
-/// The maximum number of requests that are forwarded to the leader at a time.
+/// The maximum number of backup requests that are forwarded to the leader at a time.
 const MAX_REQUESTS: usize = 32;
 
 /// The schema's limit for `status.message`.
@@ -94,7 +94,7 @@ fn request_status(
     if let Some((report, backup)) = status.zip(made) {
         return completed(report, backup);
     }
-    // The leader truncates its list, so a list of the maximum length may lack older backups.
+    // The leader truncates its list of stored backups, so a list of the maximum length may lack older ones.
     let is_complete = stored.is_some_and(|stored| stored.len() < RepositoryStatus::MOST);
     let earliest = status.and_then(|status| status.restorable_from.as_ref());
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
@@ -147,8 +147,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
             "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
         ));
     }
-    // Prefer the repository in the status to the default one, so that a completed backup keeps its repository
-    // when the user reorders the list.
+    // The default is the cluster's first writable repository. Prefer the one in the object's status, so that
+    // a completed backup keeps its repository when the user reorders `backup.repositories`.
     let wanted = object.spec.repository.as_deref().or_else(|| object.status.as_ref()?.repository.as_deref());
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();

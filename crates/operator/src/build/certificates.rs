@@ -85,8 +85,8 @@ fn leaves(cluster: &ValidatedCluster) -> [(String, Leaf); 3] {
     ]
 }
 
-/// Builds the authority's Secret. The existing Secret's resourceVersion is a precondition of the write, so
-/// that two operator processes that overlap cannot overwrite each other's new authority.
+/// Builds the authority's Secret. The write requires the `resourceVersion` of the existing Secret (`there`),
+/// so that two operators running at once cannot overwrite each other's new authority.
 fn authority_secret(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
@@ -157,8 +157,8 @@ fn leaf_secret(
     })
 }
 
-/// Returns the authorities in `of` that may have signed the certificate in `secret`. The annotation
-/// [`MADE_FOR`] identifies the signer. If it matches no authority in `of`, all are returned.
+/// Returns those authorities from the set `of` that may have signed the certificate in `secret`: the one that
+/// the annotation [`MADE_FOR`] identifies, or all of them if it matches none.
 fn issuers_of(secret: Option<&Secret>, leaf: &Leaf, of: &BTreeSet<Fingerprint>) -> BTreeSet<Fingerprint> {
     if secret.is_some_and(|secret| text(secret, api::tls_keys::ROOTS).is_some()) {
         // The user supplied this certificate (`spec.tls`), so none of the cluster's authorities signed it.

@@ -83,8 +83,8 @@ pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result
     Ok(with_data(cluster, names::settings(&cluster.name), data))
 }
 
-/// Marks the members' current settings as paused, or returns `None` if they already are. This starts from the
-/// existing ConfigMap `there`, because edits of the spec must not reach members during the pause.
+/// Returns the existing ConfigMap `there` with its settings marked as paused, or `None` if they are missing
+/// or already paused. They are not rebuilt from the spec, whose edits must not reach members during a pause.
 pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<ConfigMap>, SettingsError> {
     let text = there.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
     let current = text.map(|text| MemberSettings::from_json(text)).transpose()?;

@@ -38,9 +38,9 @@ pub fn substitute(
     let Some(tls) = &cluster.spec.tls else { return };
     let current = observed.certificates.server.as_ref();
     let current = current.and_then(|secret| verify(secret, text(secret, ROOTS)?, now).ok());
-    // An older agent expects the leader's host name in the certificate and would refuse the user's
-    // certificate. Wait until the last good pod template has the current agent, because a failed roll-out
-    // returns to that template and its agent.
+    // An older agent would refuse the user's certificate, because it expects the leader's host name in it. So
+    // delay the first use (`current` is `None`) until even the last good pod template has the new agent: a
+    // failed roll-out returns to that template.
     let containers = observed.last_good_pod().and_then(|pod| pod.init_containers).unwrap_or_default();
     let agent = containers.into_iter().find(|it| it.name == names::INSTALL_CONTAINER).and_then(|it| it.image);
     if current.is_none() && agent.is_some_and(|agent| agent != cluster.choices.agent_image) {

@@ -10,8 +10,8 @@ use crate::validate::cluster::ValidatedCluster;
 /// These annotations keep Argo CD from deleting an object and from reporting it as out of sync.
 ///
 /// When Argo CD tracks by label, it assigns an ownerless object to the application named in the label
-/// `app.kubernetes.io/instance`. That label holds the cluster's name, which often equals the name of an Argo
-/// CD application.
+/// `app.kubernetes.io/instance`. We set that label to the cluster's name, which is often also an
+/// application's name. Argo CD would then prune the object, because it is not in Git.
 const FOR_ARGO_CD: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),

@@ -35,8 +35,8 @@ pub fn build(cluster: &ValidatedCluster, operator: &OperatorPods) -> NetworkPoli
     let serves_backups = cluster.spec.backup.as_ref().is_some_and(api::Backup::prefers_standby);
     let last_private = if serves_backups { ports::BACKUP } else { ports::PEER };
     let open = vec![
-        // List these two ports although the ranges below include them: a plugin without support for `endPort`
-        // opens only the first port of a range.
+        // `POSTGRES` and `HTTP` lie in the open ranges, but are also listed singly: a network plugin without
+        // support for `endPort` opens only the first port of a range.
         port(ports::POSTGRES),
         port(ports::HTTP),
         range(1, ports::LIVE - 1),

@@ -84,9 +84,9 @@ fn would_lose_copy(facts: &ClusterFacts, pod: &str) -> bool {
 fn decide_step(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> ClusterPlan {
     let stops = facts.instances == 0;
     let scaling = if stops { stop::decide_stop(facts) } else { scaling::decide_scaling(facts) };
-    // With `whenShort: block`, a leader never drops its last electable standby. So to shrink the cluster to
-    // one member, the leaving standbys are marked unelectable. But a leader that accepts no writes may have
-    // failed and need a successor. Then the standbys stay electable as long as one of them is ready.
+    // With `whenShort: block`, a leader never drops its last electable standby, so shrinking to one member
+    // requires marking the leaving standbys unelectable. They are not marked while the leader accepts no
+    // writes and one of them is ready, because the leader may have failed and need a successor.
     let stays_alone = facts.instances == 1
         && facts.when_short == WhenShort::Block
         && (facts.writable || !scaling.leaving.iter().any(|pod| facts.is_ready(pod)))

@@ -30,7 +30,7 @@ mod token;
 /// Time from SIGTERM to SIGKILL. PostgreSQL may have to write a large buffer pool and to archive WAL.
 pub const TERMINATION_GRACE_SECONDS: i64 = 1800;
 
-/// The lower limit of the default memory request. PostgreSQL's default parameters fit into it (K8).
+/// The default memory request is at least this much, enough for PostgreSQL's default parameters (K8).
 const DEFAULT_MEMORY: u64 = 512 << 20;
 /// The default CPU request. Without a guaranteed share, a leader on a busy node could appear to be down.
 const DEFAULT_CPU: &str = "100m";
@@ -257,8 +257,8 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     ]
 }
 
-/// The grace period of the pod, which the user's template may change. The supervisor needs it to kill
-/// PostgreSQL before the kubelet does.
+/// The grace period of the pod, which the user's template may change. The supervisor must know it, so that it
+/// can kill PostgreSQL before the kubelet does.
 fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
     let users = cluster.pod_template.as_ref().and_then(|template| template.spec.as_ref());
     users.and_then(|pod| pod.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_SECONDS)

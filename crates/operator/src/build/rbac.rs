@@ -17,9 +17,9 @@ use kubernetes::endpoint_slices::{IpFamily, slice_name};
 use super::metadata;
 use crate::validate::cluster::ValidatedCluster;
 
-/// The token of this account is mounted only in PostgreSQL's container (K9). Pull secrets are set here
-/// instead of in the pod template, so that changing them replaces no member. Kubernetes copies them to every
-/// new pod that has none of its own.
+/// The members' ServiceAccount. Automounting is off, because only PostgreSQL's container gets the token (K9).
+/// Pull secrets are set here instead of in the pod template, so that changing them replaces no pod.
+/// Kubernetes copies them to every new pod that has none of its own.
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     let pull_secrets = cluster.platform.image_pull_secrets.iter();
     let pull_secrets =

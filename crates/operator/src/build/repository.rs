@@ -1,7 +1,7 @@
 //! Builds a backup repository on a volume: a pgBackRest server pod, its Service and its certificate.
 //!
-//! The claim has neither an owner nor the members' labels, so deleting the cluster never deletes its backups.
-//! Members encrypt what they send, and the server never gets the key.
+//! The volume's claim has neither an owner nor the members' labels, so deleting the cluster never deletes its
+//! backups. Members encrypt what they send, and the server never gets the key.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub fn build(
     let certificate = certificate(cluster, observed.objects.named_secrets.get(&name), observed.now)?;
     let selector = BTreeMap::from([(labels::REPOSITORY.to_owned(), cluster.name.clone())]);
     let annotations = [
-        // The server reads its certificate only at its start, so a new one must replace the pod.
+        // The server reads its certificate only at startup. This digest replaces the pod after a renewal.
         (labels::TEMPLATE_HASH.to_owned(), short_digest(&text(&certificate, "tls.crt").unwrap_or_default())),
         (EVICTABLE_VOLUMES.0.to_owned(), EVICTABLE_VOLUMES.1.join(",")),
     ];
@@ -89,8 +89,8 @@ pub fn build(
     }))
 }
 
-/// Other clusters read this Secret, including the private key, to restore from the volume. So the certificate
-/// comes from a separate authority, which the agents and PostgreSQL do not trust.
+/// Builds the repository's TLS Secret. Other clusters read it, including the private key, to restore from the
+/// volume. So the certificate comes from a separate authority, which the agents and PostgreSQL do not trust.
 fn certificate(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,

@@ -1,7 +1,7 @@
 //! Builds the Secrets with the passwords of the superuser and the application.
 //!
-//! The operator generates a password only if the Secret has none, and never changes an existing one. Each
-//! write has the resourceVersion that was read as a precondition, so that it cannot overwrite a user's
+//! The operator generates a password only if the Secret has none, and never changes an existing one. A write
+//! succeeds only if the resourceVersion is unchanged since the read, so that it cannot overwrite a user's
 //! concurrent change. Addresses and URIs in the Secret are kept up to date. These Secrets remain when a
 //! cluster is deleted with `Retain` (K15).
 
@@ -61,7 +61,7 @@ const JDBC_TIMEOUTS: &str = "connectTimeout=2&tcpKeepAlive=true";
 /// the URIs, because some programs apply it to the whole login, which is slow under a small CPU limit.
 const ENVIRONMENT_CONNECT_TIMEOUT: &str = "5";
 
-/// Encrypts connections. The authority is private, so only programs that load `ca.crt` verify the server.
+/// Encrypts connections. The CA is not a public one, so only programs that load `ca.crt` verify the server.
 const SSL_MODE: &str = "require";
 
 pub fn app(cluster: &ValidatedCluster, there: Option<&Secret>, authority: &str) -> Secret {

@@ -11,9 +11,9 @@ use super::resource::{Resource, ResourceRefusal};
 
 #[derive(Clone, Debug)]
 pub(super) enum ResourceOutcome<'a> {
-    /// The resource is not forwarded to the leader.
+    /// The operator refuses the resource, and does not ask the leader to create it.
     Refused(ResourceRefusal),
-    /// The resource is in the list for the leader.
+    /// The resource is in the list of roles and databases that the leader is asked to create.
     Requested {
         /// Digest of the requested role or database.
         digest: String,
@@ -40,7 +40,7 @@ pub(super) fn status(
         }
         ResourceOutcome::Requested { digest, report, old_agents } => {
             match report.filter(|report| report.digest == *digest) {
-                // The status already holds a report on this request. Keep it until the new leader reports.
+                // A new leader has not reported on this request yet. Keep the earlier report in the status.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { secret, ..before.clone() };
                 }

@@ -16,7 +16,7 @@ pub struct DatabasesContext {
     /// create roles and databases.
     pub(super) agent_image: String,
     pub(super) backoff: Backoff,
-    /// For each cluster that resources refer to, the namespaces of those resources.
+    /// Maps a cluster to the namespaces of the roles and databases that refer to it.
     referenced_clusters: Mutex<HashMap<ClusterKey, BTreeSet<String>>>,
 }
 
@@ -29,7 +29,7 @@ impl DatabasesContext {
         self.referenced_clusters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers that a resource in `namespace` refers to a cluster, and returns the key of that cluster.
+    /// Remembers that a role or database in `namespace` refers to `cluster`, and returns the cluster's key.
     pub(super) fn note_reference(&self, namespace: String, cluster: ClusterReference) -> ClusterKey {
         let key = (cluster.namespace.unwrap_or_else(|| namespace.clone()), cluster.name);
         self.referenced_clusters().entry(key.clone()).or_default().insert(namespace);

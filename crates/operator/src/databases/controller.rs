@@ -35,8 +35,8 @@ pub async fn run_controller(
     let roles = note_references(Arc::clone(&context), |role: &PostgresRole| role.spec.cluster.clone());
     let databases =
         note_references(Arc::clone(&context), |database: &PostgresDatabase| database.spec.cluster.clone());
-    // Also watch Secrets. If all resources of a cluster were deleted while no operator was running, only the
-    // Secret `<cluster>-databases`, which lists them for the leader, is left to trigger the cleanup.
+    // The Secret `<cluster>-databases` lists a cluster's roles and databases for the leader. Watch it too: if
+    // they were all deleted while no operator was running, nothing else triggers the cleanup.
     let secrets_context = Arc::clone(&context);
     let secrets = move |secret: PartialObjectMeta<Secret>| {
         let of = secret.labels();

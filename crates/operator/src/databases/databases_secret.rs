@@ -51,7 +51,7 @@ pub(super) async fn publish_list(
     settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await
 }
 
-/// Deletes the list once no resource refers to the cluster any more.
+/// Deletes the list. Called once no PostgresRole or PostgresDatabase refers to the cluster any more.
 pub(super) async fn delete_list(
     calls: &Calls,
     cluster: &PostgresCluster,

@@ -1,8 +1,8 @@
 //! The Secret with which the applications of a PostgresRole connect. It has the same entries as
 //! `<cluster>-app`, and a password that the user chose or that the operator generated once.
 //!
-//! Like the role itself, the Secret is kept by default when the resource is deleted. A Secret of the same
-//! name that does not belong to the role is left alone.
+//! When the PostgresRole is deleted, the Secret is kept by default, like the role in PostgreSQL. A Secret of
+//! the same name that does not belong to the PostgresRole is left alone.
 
 use std::collections::BTreeMap;
 
@@ -69,12 +69,12 @@ pub(super) fn build_secret(
         namespace: role.namespace(),
         labels: Some(labels),
         annotations: rotation.map(|value| [(labels::ROTATE_PASSWORD.to_owned(), value.clone())].into()),
-        // This precondition protects a password that the user changes concurrently.
+        // Makes the write fail if the Secret has changed, so that a user's new password is not overwritten.
         resource_version: there.and_then(|there| there.metadata.resource_version.clone()),
         ..ObjectMeta::default()
     };
-    // Reuse the stored verifier. A new verifier has another salt, so the leader would take it for a new
-    // password and overwrite one that a user has set by SQL.
+    // Reuse the stored verifier. A new one has another salt, so the leader would think that the password has
+    // changed and set it again, overwriting a password that a user has set by SQL.
     let verifier = there.and_then(|there| text(there, VERIFIER)).and_then(|kept| Verifier::parse(&kept));
     let verifier = verifier.filter(|kept| kept.accepts(&password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(&password)).as_str().to_owned();

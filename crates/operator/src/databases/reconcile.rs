@@ -77,8 +77,8 @@ pub async fn reconcile_resources(
         Box::pin(report_missing_cluster(calls, namespace, name, from)).await?;
         return Ok(Some(Action::await_change()));
     };
-    // Always read every allowed namespace. If a resource were missing from the published list even once, the
-    // leader would treat it as new when it reappears.
+    // Also read the allowed namespaces that are not in `from`. If a resource were missing from the published
+    // list even once, the leader would treat it as new when it reappears.
     let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
     let (mut roles, mut databases, unreadable) =
         Box::pin(read_resources(calls, namespace, name, &from)).await?;
@@ -100,8 +100,8 @@ pub async fn reconcile_resources(
         return Ok(Some(Action::await_change()));
     }
     if !unreadable.is_empty() {
-        // Keep the published list. If the unreadable resources were dropped from it, the leader would later
-        // treat them as new.
+        // Leave the published list unchanged. A new list would lack the unreadable resources, and the leader
+        // would later treat them as new.
         let why = format!(
             "the operator may not read the roles and databases in {}, so it passes on none of this cluster: install it for that \
              namespace, too, or remove it from spec.databaseNamespaces of {name}",

@@ -88,9 +88,9 @@ fn wanted_database(
     wanted
 }
 
-/// Identifies a resource to the leader. Only a resource in the cluster's own namespace may adopt an existing
-/// role or database. That grants nothing new, because users who can write to that namespace can usually read
-/// the superuser's Secret, too.
+/// Builds the mark by which the leader identifies a resource. Only a resource in the cluster's own namespace
+/// may adopt an existing role or database. Adoption gives no new rights, because users who can write to that
+/// namespace can usually read the superuser's Secret, too.
 fn mark(resource: &Resource) -> Mark {
     Mark {
         uid: resource.uid().to_owned(),

@@ -83,8 +83,8 @@ impl ResourceRefusal {
 pub(super) struct RequestedNames(HashMap<(Kind, String), String>);
 
 impl RequestedNames {
-    /// Records the resource's name. Refuses a disallowed namespace, a reserved or taken name, and any
-    /// resource after the first `Applied::MOST`.
+    /// Records the name that the resource requests. Refuses the resource if its namespace is not allowed, if
+    /// the name is reserved or taken, or if `Applied::MOST` names are recorded already.
     pub(super) fn check(
         &mut self,
         cluster: &PostgresCluster,

@@ -1,9 +1,9 @@
 //! The values that the operator chose for fields that the user left out (K24).
 //!
-//! The choices are stored in the ConfigMap that keeps pod templates for a rollback, which members cannot
-//! access. They are written before the StatefulSet that is built from them. `status.pinned` only reports
-//! them: members may patch the status, and a compromised member must not be able to choose the images of the
-//! next roll-out.
+//! The choices are stored in the ConfigMap that keeps pod templates for a rollback. Members cannot access
+//! that ConfigMap. It is written before the StatefulSet that is built from the choices. `status.pinned` only
+//! reports the choices and is not their source, because members may patch the status, and a compromised
+//! member must not be able to choose the images of the next roll-out.
 
 use api::{Pinned, SuperuserLogin};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -15,14 +15,14 @@ const KEY: &str = "choices.json";
 /// `bootstrap.restore`, `tls`, `services.ipFamilyPolicy` and `postgres.superuserLogin`.
 pub const AGENT_REVISION: u32 = 1;
 
-/// Stored as JSON, so a new field needs a serde default for existing clusters.
+/// Existing clusters have these choices stored as JSON, so a new field needs a serde default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Choices {
     pub version: i32,
-    /// The PostgreSQL image to use if `spec.image` is not set. It follows the operator's default image when
-    /// [`crate::validate::image_update`] allows that. It is stored so that a roll-out that has begun
-    /// continues after the maintenance window has closed.
+    /// The PostgreSQL image to use if `spec.image` is not set. It changes to the operator's default image
+    /// when [`crate::validate::image_update`] allows that, such as in a maintenance window. Storing it lets a
+    /// roll-out that has begun continue after the window has closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image of the agent. It changes only when members are replaced anyway, so that an upgrade of the

@@ -59,7 +59,7 @@ pub struct ClusterFacts {
     /// Zones of the members' nodes, as far as the operator may read them.
     pub zones: BTreeMap<String, String>,
     /// The versions of the ConfigMaps and Secrets that `spec.podTemplate` names. When they change, the
-    /// operator tries a pod template again that it had rolled back.
+    /// operator retries a pod template that it had rolled back.
     pub references: String,
 }
 
@@ -73,7 +73,7 @@ pub struct MemberFacts {
     pub terminating: bool,
     /// How long ago the pod's deletion was requested.
     pub terminating_for: Duration,
-    /// At most init containers have run, so replacing the pod loses nothing.
+    /// No container other than init containers has run, so replacing the pod loses nothing.
     pub never_started: bool,
     /// What keeps the pod from becoming ready.
     pub obstacle: Option<PodObstacle>,
@@ -85,8 +85,8 @@ pub struct MemberFacts {
     /// The scheduler found no node for the pod.
     pub unscheduled: bool,
     pub claim: Option<ClaimFacts>,
-    /// Whether changed parameters need a restart, according to the status. `None` if the member has not
-    /// reported that for the current spec, for example while it restarts.
+    /// Whether changed parameters need a restart, according to the cluster's status. `None` if the member has
+    /// not yet reported on the current spec, for example while it restarts.
     pub pending_restart: Option<bool>,
 }
 
@@ -376,7 +376,7 @@ fn member_facts(
         .collect()
 }
 
-/// Subtracts the grace period, because a pod's `deletionTimestamp` marks the end of that period.
+/// When the pod's deletion was requested. `deletionTimestamp` is later than that by the grace period.
 fn deletion_requested_at(pod: &Pod) -> Option<Time> {
     let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
     pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok().map(Time)

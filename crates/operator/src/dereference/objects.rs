@@ -38,18 +38,18 @@ pub struct ObservedObjects {
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// For the claim of each unscheduled pod: the only host that can use the volume, and that host's node. A
-    /// host is identified by a label, whose value may differ from the node's name.
+    /// For the claim of each unscheduled pod: the node label that ties its volume to one host, and the node
+    /// with that label. The label's value may differ from the node's name.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
-    /// The newest warning of Kubernetes about each pod that is missing or does not start, by the pod's name.
+    /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,
     /// The resourceVersions of the ConfigMaps and Secrets that `spec.podTemplate` refers to.
     pub references: String,
-    /// The ConfigMap in which the operator stores pod templates, and the values that it chose for omitted
-    /// fields of the spec. Members cannot write it.
+    /// The ConfigMap in which the operator stores both pod templates and the defaults that it chose for
+    /// fields that the spec omits. Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The members' settings. They are read only if `templates` holds no chosen values, or `spec.instances`
-    /// is 0.
+    /// The members' settings. Fetched only if `templates` holds no chosen defaults or `spec.instances` is 0;
+    /// otherwise `None`.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,
@@ -95,9 +95,9 @@ impl ObservedObjects {
         Some(snapshot.lease())
     }
 
-    /// Whether the cluster certainly has no data yet. Only then does the operator create a record. If volumes
-    /// exist, a missing record counts as lost, and [`crate::lost_record`] or an administrator has to restore
-    /// it instead (K15).
+    /// Whether the cluster certainly has no data yet. Only then does the operator create a new record. If
+    /// volumes exist, a missing record counts as lost, and must be restored by [`crate::lost_record`] or by
+    /// an administrator (K15).
     pub fn is_new_cluster(&self) -> bool {
         matches!(self.record, RecordRead::Missing) && self.claims.is_empty() && self.stateful_set.is_none()
     }

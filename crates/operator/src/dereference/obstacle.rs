@@ -50,7 +50,7 @@ impl PodObstacle {
         }
     }
 
-    /// The obstacle of a pod that Kubernetes refuses to create with the message `why`.
+    /// The obstacle of a pod that Kubernetes refuses to create. `why` is the message of the refusal.
     pub fn of_refused_pod(why: &str) -> Self {
         Self::Elsewhere(format!("Kubernetes does not create the pod: {why}; {}", advise(why)))
     }

@@ -24,8 +24,8 @@ pub struct TemplateMemory {
 pub struct GivenUpTemplate {
     pub hash: String,
     pub why: String,
-    /// The versions of the ConfigMaps and Secrets that the template names; it is tried again when they
-    /// change. `None` if an older operator rolled the template back.
+    /// The versions of the ConfigMaps and Secrets that the template refers to. When they change, the template
+    /// is tried again. `None` if an older operator rolled the template back.
     pub references: Option<String>,
 }
 

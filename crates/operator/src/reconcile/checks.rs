@@ -66,9 +66,9 @@ pub(super) async fn check_election(
     Ok(pause.map(Action::requeue))
 }
 
-/// Restores a lost record if all members send their copies. `Continue(Some(why))` means that the record is
-/// lost and could not be restored, and `why` goes into the status. `Continue(None)` means that the record is
-/// not lost.
+/// Restores a lost record if every member sends the last record that it knows. `Continue(Some(why))` means
+/// that the record is lost and could not be restored; `why` goes into the status. `Continue(None)` means that
+/// the record is not lost.
 pub(super) async fn check_record(
     cluster: &PostgresCluster,
     record: &RecordRead,

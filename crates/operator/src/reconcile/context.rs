@@ -9,7 +9,7 @@ use crate::{
     metrics::ReconcileMetrics,
 };
 
-/// The mutable state in here only saves work. No decision depends on it.
+/// The mutable state in this context is only an optimization. No decision depends on it.
 pub struct ReconcileContext {
     pub applier: Applier,
     pub events: EventRecorder,

@@ -15,13 +15,13 @@ use ha::{Epoch, Phase, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
 
-/// Most elections are shorter than this. The kubelet also needs this long to stop a force-deleted pod.
+/// Longer than most elections, and as long as the kubelet needs to stop a force-deleted pod.
 ///
-/// The pause also keeps the operator from emptying the EndpointSlice that points to a force-deleted leader
-/// (K3). That delay helps clients. Until the pod has stopped, its address refuses connections and clients
-/// retry immediately. A Service without endpoints is slower: Linux rejects connections to it with ICMP
-/// errors, and soon limits those to one per second and client. After the pause, the slice is emptied unless
-/// the new leader has already rewritten it.
+/// During the pause, the EndpointSlice keeps pointing to a force-deleted leader (K3), which helps clients:
+/// until the pod has stopped, its address refuses connections at once, so they can retry immediately. With an
+/// empty slice they would wait longer, because Linux then rejects connections with ICMP errors, and soon
+/// sends each client only one error per second. After the pause, the operator empties the slice unless the
+/// new leader has already rewritten it.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Remembers when the operator first saw each running election, by the cluster's UID.
@@ -60,7 +60,7 @@ impl ElectionPauses {
     }
 }
 
-/// Whether members elect a leader, or will in a moment because the leader's pod stops or is gone.
+/// Whether members are electing a leader, or are about to because the leader's pod is stopping or gone.
 pub(super) async fn is_electing(
     calls: &Calls,
     namespace: &str,
@@ -80,7 +80,7 @@ pub(super) async fn is_electing(
 }
 
 /// Whether the record announces a switchover, or has a new epoch that does not accept writes yet. The first
-/// epoch does not count, because members wait for the operator's objects then.
+/// epoch does not count, because the members of a new cluster wait for objects that the operator creates.
 fn is_change_recorded(record: &Record) -> bool {
     record.handover.is_some() || (record.epoch > Epoch(1) && record.fence_xid.is_none())
 }

@@ -24,7 +24,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The value of the label `kind` of the metric that counts failures.
+    /// This error's `kind` label in the metric that counts failures.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unreadable(_) => "Unreadable",

@@ -202,7 +202,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
     WantedCondition::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
 }
 
-/// The problem in a member's status, which the member or the leader has written.
+/// The problem that the status lists for this member, as reported by the member itself or by the leader.
 fn problem<'a>(inputs: &'a StatusInputs<'_>, pod: &str) -> Option<&'a str> {
     inputs.reported_members().iter().find(|member| member.name == pod)?.problem.as_deref()
 }
@@ -275,9 +275,9 @@ fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
     ))
 }
 
-/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. A refused
-/// line is recognized by the text of `why`: the agent's refusals mention `spec.postgres.hba`, and
-/// PostgreSQL's mention `pg_hba.conf`. `in_force` says whether the cluster is running with earlier values.
+/// Builds the message about refused parameters or `pg_hba.conf` lines, with the field to correct. `why` is
+/// about a line if it contains `spec.postgres.hba` (refused by the agent) or `pg_hba.conf` (refused by
+/// PostgreSQL). `in_force` says whether the cluster is running with earlier values.
 fn refused_parameters_message(pod: &str, why: &str, in_force: bool) -> String {
     let (what, field) = if why.contains("spec.postgres.hba[") && why.contains(" Secret ") {
         ("lines of pg_hba.conf", "the Secret or spec.postgres.hba")
@@ -340,7 +340,8 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
 }
 
-/// Reports diverged WAL that a member saved before a rewind or a clone, until a user deletes it (§4 step 10).
+/// Reports diverged WAL that a member saved before a rewind or a clone. The report stays until a user deletes
+/// that WAL (§4 step 10).
 fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.reported_members().iter();
     let kept: Vec<String> = members

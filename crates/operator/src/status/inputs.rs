@@ -1,5 +1,5 @@
-//! Collects what the status reports from the earlier steps of a reconciliation: dereference, validate, build
-//! and apply.
+//! Collects the inputs for the status from the earlier steps of a reconciliation (`dereference`, `validate`,
+//! `build` and `apply`).
 
 use api::{MemberStatus, Pinned, conditions::reasons};
 

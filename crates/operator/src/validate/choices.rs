@@ -22,7 +22,7 @@ use crate::{
 /// The earlier choices for a cluster, and which of them may change now.
 #[derive(Clone, Debug, Default)]
 pub struct EarlierChoices {
-    /// `None` before there is data, so that version and image can still change if initialization fails.
+    /// `None` until the cluster has data, so that version and image can still change if initialization fails.
     pub choices: Option<Choices>,
     pub update: ImageUpdate,
 }
@@ -34,9 +34,9 @@ impl EarlierChoices {
         let has_data = !facts.uninitialised && !objects.is_new_cluster();
         let mut choices =
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
-        // Once every member has run with `spec.image`, forget the image that the operator chose earlier. If a
-        // user removes `spec.image` before that point, the earlier image returns. After that point, the
-        // newest default is used.
+        // Once every member has been ready with `spec.image`, forget the image that the operator chose
+        // earlier. Removing `spec.image` before then brings that image back; removing it later selects the
+        // newest default.
         let proved = || image_of(&objects.last_good_pod()?.containers, names::CONTAINER);
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
@@ -87,8 +87,8 @@ pub fn choose(
 }
 
 /// The lowest agent revision (a number that grows with the agent's features) that supports this spec. Members
-/// with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent, but is left out
-/// here: a condition asks the user to replace the members instead.
+/// with an older agent are replaced. `postgres.superuserLogin` also needs a newer agent, but does not count
+/// here: for that field, a status condition asks the user to replace the members.
 fn needed_revision(spec: &PostgresClusterSpec) -> u32 {
     u32::from(spec.backup.is_some() || spec.tls.is_some() || spec.services.ip_family_policy.is_some())
 }
@@ -98,8 +98,8 @@ fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
     SpecRefusal::NoImage { major, known }
 }
 
-/// Derives the choices of a cluster that has none stored. Members can write the status, so it is only the
-/// last resort for the major version. A forged version can merely select one of the operator's own images.
+/// Derives the choices of a cluster that has none stored. The major version is read from the status only as a
+/// last resort, because members can forge it. At worst, that selects another of the operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();

@@ -34,7 +34,7 @@ pub enum ImageUpdate {
 pub struct Postponement {
     /// The `reason` of the status condition that reports the postponement.
     pub reason: &'static str,
-    /// The condition appends this text to "it waits", to say when the update may begin.
+    /// Completes "it waits ..." in the condition's message, for example "until spec.paused is removed".
     pub until: String,
     /// When the update may begin, if it is only waiting for a maintenance window.
     pub begins: Option<Timestamp>,
@@ -54,7 +54,7 @@ pub struct PostponedImage {
 pub struct ImageReport {
     /// The operator's default image for the cluster's major version.
     pub default: Option<String>,
-    /// The release that the tag of that image names.
+    /// The PostgreSQL release named by the tag of the `default` image.
     pub newest: Option<PostgresRelease>,
     /// Set while the roll-out of the default image is postponed.
     pub postponed: Option<PostponedImage>,

@@ -1,9 +1,9 @@
 //! Estimates how much memory PostgreSQL needs with its parameters, and checks the limit of the container.
 //!
 //! Shared buffers, WAL buffers and the agent always use memory. A limit below their sum is refused, because
-//! it would get every member killed under load. `work_mem` and `maintenance_work_mem` limit operations that
-//! may never run, so they do not count against the limit. Each counts once in the default memory request, and
-//! in the warning about a node with too little memory.
+//! it would get every member killed under load. `work_mem` and `maintenance_work_mem` apply to operations
+//! that may never run, so this check leaves them out. The default memory request and the warning about a node
+//! with too little memory count each of the two once.
 //!
 //! The limit is not checked if the pod uses huge pages or the user's pod template sets its own limits. A
 //! parameter value that cannot be parsed counts as the default, because PostgreSQL validates it later.

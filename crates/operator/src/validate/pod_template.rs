@@ -1,5 +1,5 @@
-//! Checks `spec.podTemplate` (K22). It may add and replace any field, except fields that members depend on
-//! and fields that give access to the node.
+//! Checks `spec.podTemplate` (K22). The template may add and replace any field of the pod, except fields that
+//! members depend on and fields that give access to the node.
 
 use api::{PostgresClusterSpec, names, names::labels};
 use k8s_openapi::api::core::v1::PodTemplateSpec;

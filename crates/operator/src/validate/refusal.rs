@@ -89,7 +89,7 @@ impl SpecRefusals {
         checked.map_err(|refusal| self.0.push(refusal)).ok()
     }
 
-    /// Returns `checked` if no check has failed, and otherwise all refusals.
+    /// Returns the value in `checked` if no check has failed, and otherwise all refusals as one error.
     pub fn finish<T>(mut self, checked: Option<T>) -> Result<T, SpecRefusal> {
         match checked {
             Some(checked) if self.0.is_empty() => Ok(checked),

@@ -14,8 +14,8 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     else {
         return Ok(cluster);
     };
-    // `spec.backup` puts pgBackRest into the pod template. Set it even after the restore, because a change of
-    // the template would replace all pods.
+    // The pod template has pgBackRest only if `spec.backup` is set. Keep it set after the restore too,
+    // because a change of the template would replace all pods.
     let backup = spec.backup.get_or_insert_default();
     if !observed.facts.uninitialised && !observed.objects.is_new_cluster() {
         return Ok(cluster);

@@ -1,4 +1,4 @@
-//! An object is written only if it has changed, and only in the version that was read.
+//! An object is written only if it needs a change, and only if nobody has modified it since it was read.
 
 use http::Method;
 use kubernetes::ErrorClass;

@@ -89,7 +89,7 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let mut cluster = with_spec("  update: {strategy: manual}");
     cluster.status = Some(reported(18));
     let (first, there) = made();
-    // The agent's revision is stored only in the choices, so without them the oldest revision is assumed.
+    // No other object stores `agent_revision`, so it falls back to the oldest revision, 0.
     let first = Choices { agent_revision: 0, ..first };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");

@@ -103,7 +103,7 @@ async fn s6_the_claim_is_kept_if_anything_has_changed() {
     for (what, now) in changed {
         assert_eq!(Box::pin(try_to_delete(NodeLookup::Missing, now)).await, (false, None), "{what}");
     }
-    // With `failover.replaceAfter`, the claim is deleted although its node has existed all along.
+    // A node that already existed at the decision (as with `failover.replaceAfter`) is not a change.
     let facts = kubernetes::nodes::NodeFacts::default();
     let now = ServerState { nodes: vec![node()], ..ServerState::default() };
     assert!(Box::pin(try_to_delete(NodeLookup::Known(facts), now)).await.0);

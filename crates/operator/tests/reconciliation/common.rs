@@ -78,8 +78,8 @@ pub(crate) fn plain_settings(cluster: &ValidatedCluster) -> MemberSettings {
     config_map::member_settings(cluster, &MemberInstructions::default(), &[])
 }
 
-/// The StatefulSet and the template ConfigMap of a cluster whose pod template is fully rolled out and stored
-/// as the one to roll back to.
+/// The StatefulSet and the template ConfigMap of a cluster after a complete roll-out. The ConfigMap stores
+/// the current pod template as the one to roll back to.
 pub(crate) fn rolled_out(cluster: &ValidatedCluster) -> ObservedObjects {
     let template = pod::template(cluster);
     let memory = TemplateMemory { last_good: Some(template.clone()), given_up: None };

@@ -174,7 +174,7 @@ async fn a_role_gets_a_secret_and_the_leader_only_a_verifier() {
     assert!(data["databases.json"].is_string() && data["settings.json"] == "{}", "{data}");
     assert_eq!(server.ready("postgresroles/orders").0, "Waiting");
 
-    // The leader reports success. A new leader that has not reported yet does not change the conditions.
+    // The leader reports success. The conditions stay when its report vanishes, as after a change of leader.
     server.report(&json!({}));
     server.reconcile().await;
     let (reason, message) = server.ready("postgresroles/orders");
@@ -376,7 +376,7 @@ async fn a_role_that_was_not_passed_on_for_a_while_comes_back_with_the_same_veri
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 
-    // The cluster was deleted and made again.
+    // The Secret with the list is gone, as when the cluster is deleted and created again.
     server.0.lock().unwrap().0.remove("secrets/pg-databases");
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);

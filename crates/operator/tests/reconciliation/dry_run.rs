@@ -43,7 +43,7 @@ fn at_rest() -> ObservedObjects {
     objects
 }
 
-/// The desired state after a change to this spec.
+/// The desired state of the cluster of `at_rest`, after its spec has changed to `spec`.
 fn desired(spec: &str) -> DesiredCluster {
     let observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(spec), &at_rest());
     let validation = validate(&observed, &defaults());

@@ -1,4 +1,4 @@
-//! Tests which members are asked about a lost record (the content of the Lease), and which copy is restored.
+//! Tests the restoration of a lost record (the Lease's content): who is asked, and whose record is chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Tests differences between Kubernetes installations: assigned users, the DNS domain, newer pod fields, and
-//! certificates from the user's own authority.
+//! Tests differences between Kubernetes installations: user IDs assigned by OpenShift, the DNS domain, newer
+//! pod fields, and certificates from the user's own authority.
 
 use api::PostgresCluster;
 use jiff::{SignedDuration, Timestamp};
@@ -46,8 +46,8 @@ fn pod_fields_of_newer_kubernetes_versions_are_accepted() {
     accepted(&format!("  podTemplate: {{spec: {{containers: [{{name: side, {rules}}}]}}}}"));
 }
 
-/// Reconciles the server certificate. Returns the host name in the user's certificate if that certificate is
-/// in use, and the refusal message.
+/// Reconciles the server certificate. Returns the host name in the user's certificate (`None` if the members
+/// use none of the user's), and why the certificate in `spec.tls` is refused (empty if it is not).
 fn reconcile(
     cluster: &PostgresCluster,
     objects: &mut ObservedObjects,

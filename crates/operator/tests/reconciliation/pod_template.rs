@@ -10,7 +10,7 @@ use operator::{
 const ADVICE: &str =
     "remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true";
 
-/// Pod specs, each with the field that its refusal names.
+/// Forbidden pod specs, each with the fields that the error message must name.
 const POD: [(&str, &str); 8] = [
     ("hostNetwork: true", "spec.hostNetwork: true"),
     ("hostPID: true", "spec.hostPID: true"),
@@ -138,8 +138,8 @@ fn ordinary_side_cars_are_accepted() {
     validated(&with_spec(spec)).unwrap();
 }
 
-/// Whether the operator keeps `remembered` as the last good pod template, the target of a rollback, while the
-/// members run with the template `running`.
+/// Whether the operator still trusts the pod template `remembered` as its rollback target (`last_good`) while
+/// the members run with the template `running`.
 fn is_trusted(running: &str, remembered: &str) -> bool {
     let allowed = Defaults { allow_host_access: true, ..defaults() };
     let accepted =

@@ -1,4 +1,4 @@
-//! The current operator takes over clusters that released versions created. It finds their objects under the
+//! The current operator takes over clusters created by earlier releases. It finds their objects under the
 //! same names, reads their content, and changes nothing that Kubernetes, old members or clients depend on.
 
 #[cfg(test)]
@@ -64,7 +64,7 @@ fn clusters() -> impl Iterator<Item = (PathBuf, ValidatedCluster)> {
     })
 }
 
-/// Asserts that the object built today agrees with the released sample in kind, metadata and `fields`.
+/// Asserts that `today` keeps every value that `sample` has in its API version, kind, metadata and `fields`.
 fn assert_replaces(sample: &Path, today: &impl Serialize, fields: &[&str]) {
     let (released, today): (Value, _) = (read(sample), serde_json::to_value(today).unwrap());
     for field in ["/apiVersion", "/kind", "/metadata"].iter().chain(fields) {
@@ -203,7 +203,7 @@ fn certificates_in(folder: &Path, now: Timestamp) -> CertificateSecrets {
 
 #[test]
 fn a_rotation_of_the_certificate_authority_goes_on_where_it_was() {
-    // At this time, the released operator saw that all members trust the new authority.
+    // The samples' `published-at`: when the released operator saw that all members trust the new authority.
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for (folder, cluster) in clusters() {
         let existing = certificates_in(&folder, now);

@@ -218,8 +218,8 @@ fn k10_a_rotation_skips_a_listed_silent_member_which_can_return_later() {
         completed.extend(world.next().rotation.completed);
         world.reconcile();
         world.now += SignedDuration::from_hours(1);
-        // pg-2 answers, so it takes part although the annotation lists it. pg-1 is absent, so it is left out
-        // of the reload and of the trust check.
+        // The annotation lists pg-1 and pg-2, but pg-2 acknowledges its certificates, so it still takes part.
+        // pg-1 is absent: remove it while `reload_all` reloads the members and checks their mutual trust.
         world.members.remove("pg-1");
         world.reload_all();
         world.members.insert("pg-1".into(), away.clone());

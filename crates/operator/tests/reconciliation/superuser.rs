@@ -1,4 +1,4 @@
-//! Tests from where the superuser may log in. New clusters allow logins only inside the pod. Older clusters
+//! Tests where the superuser may log in from. New clusters allow logins only inside the pod. Older clusters
 //! keep the network login and report that in a condition.
 
 use crate::common::{

@@ -6,12 +6,12 @@
 
 use super::{HbaFields, Refused, Word, original_text, parts};
 
-/// The only option whose value is a list. Each reference in the list is one item.
+/// The only option whose value is a list. Each item is one `$(key)`.
 const LIST_OPTION: &str = "radiussecrets";
 const PASSWORD_OPTIONS: [&str; 2] = ["ldapbindpasswd", LIST_OPTION];
 const SUPPORTED_OPTIONS: [&str; 3] = ["ldapbinddn", "ldapbindpasswd", LIST_OPTION];
-/// The length limit of a reference, an option in the form `option=$(key)`. The reference is used as a file
-/// name, which may have at most 255 bytes.
+/// The length limit of a whole reference, `option=$(key)`. A reference is used as a file name, which may have
+/// at most 255 bytes.
 const MAX_REFERENCE_LENGTH: usize = 200;
 
 /// An option that takes its value from the Secret. `Display` gives the form that users write.
@@ -81,8 +81,8 @@ pub fn references(line: &str) -> Result<Vec<Reference>, Refused> {
     options.iter().flatten().filter_map(|word| Reference::of(word).transpose()).collect()
 }
 
-/// Replaces each reference in the line by its file. If a file is missing, the line becomes a `reject` line,
-/// because leaving it out would let its clients fall through to the next matching line.
+/// Replaces each reference in the line by `@file`. If `file` returns `None`, the line becomes a `reject`
+/// line, because omitting the line would let its clients fall through to the next matching one.
 pub fn resolve(line: &str, file: impl Fn(&Reference) -> Option<String>) -> String {
     if references(line).is_ok_and(|references| references.is_empty()) {
         return line.to_owned();

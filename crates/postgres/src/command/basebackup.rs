@@ -18,8 +18,8 @@ use crate::process_work::ProcessWork;
 use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 
-/// The stall timeout is this many times longer until the first byte arrives, because the source first writes
-/// a checkpoint and adds up its file sizes, without visible progress.
+/// Until the first byte arrives, the stall timeout (`patience`) is multiplied by this, because the source
+/// shows no progress while it writes a checkpoint and adds up the sizes of the files to send.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
 #[derive(Debug, thiserror::Error)]
@@ -68,12 +68,12 @@ pub async fn fetch_clone(
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
     let sample = |pid| match (copied.load(Ordering::Relaxed), total.load(Ordering::Relaxed)) {
         (0, _) => Sample { position: Some(0), patience: patience * STARTUP_PATIENCE_FACTOR },
-        // Progress is measured as CPU time. Leave out the child of `pg_basebackup`, which keeps receiving WAL
-        // even if the copy has stalled.
+        // Progress is the CPU time of the main process of `pg_basebackup` alone, because its child process
+        // keeps receiving WAL even if the copy has stalled.
         (copied, total) if copied < total => {
             Sample { position: run_time(ProcessWork::of_process(pid)), patience }
         }
-        // After the copy, the program waits for that child and then flushes everything.
+        // After the copy, count the child too: the main process waits for it and then flushes everything.
         _ => Sample { position: run_time(ProcessWork::of_program(pid)), patience },
     };
     program

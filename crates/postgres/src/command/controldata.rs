@@ -71,7 +71,7 @@ pub struct ControlData {
     pub segment: SegmentSize,
     pub checksums: bool,
     pub wal_log_hints: bool,
-    /// The last primary's values of the parameters that must not be lower on a standby, by name (P19).
+    /// The minimum values of parameters on a standby, by name. They are the last primary's values (P19).
     pub standby_floors: BTreeMap<String, u64>,
 }
 

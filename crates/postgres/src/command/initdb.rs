@@ -11,7 +11,7 @@ use crate::layout::Layout;
 use crate::program::{PgProgram, ProgramError};
 use crate::settings::{self, SUPERUSER};
 
-/// The collation provider and its locale. `None` derives the locale from [`Initdb::locale`].
+/// The collation provider and its locale. A locale of `None` is derived from [`Initdb::locale`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LocaleProvider {
     #[default]

@@ -42,8 +42,8 @@ pub enum Rewound {
     NotRequired,
 }
 
-/// Why a rewind failed. Except after [`RewindError::Untouched`], the marker stays and keeps the directory
-/// from being started.
+/// Why a rewind failed. The marker file stays and keeps the directory from being started, unless the error is
+/// [`RewindError::Untouched`].
 #[derive(Debug, thiserror::Error)]
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]
@@ -51,10 +51,10 @@ pub enum RewindError {
     /// `standby.signal` could not be removed. `pg_rewind` cannot recover a directory that has this file.
     #[error("cannot prepare the directory for a rewind")]
     Prepare(#[from] DurableError),
-    /// The program failed, and may have changed the directory.
+    /// `pg_rewind` failed, and may have changed the directory.
     #[error("cannot rewind")]
     Run(#[from] ProgramError),
-    /// The program failed before it changed anything. The marker was removed, and the rewind can be repeated.
+    /// `pg_rewind` failed before it changed anything. The marker was removed, and the rewind can be repeated.
     #[error("cannot begin to rewind")]
     Untouched(#[source] ProgramError),
 }

@@ -18,9 +18,9 @@ use crate::program::{PgProgram, ProgramError};
 use crate::stall::Sample;
 use crate::wal::SegmentSize;
 
-/// How many bytes before a position `pg_waldump` starts to read. It needs an earlier record to validate the
-/// wanted one against; otherwise it could mistake stale content of a recycled segment for WAL. If no record
-/// starts within these bytes, reading starts even earlier.
+/// `pg_waldump` starts to read this many bytes before the wanted record, so that it can validate that record
+/// against an earlier one. Otherwise it could mistake stale content of a recycled segment for WAL. If no
+/// record starts within these bytes, reading starts even earlier.
 const RUN_UP: u64 = 16 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -152,8 +152,8 @@ impl WalReader {
         Lsn(position.0.saturating_sub(RUN_UP).max(self.segment.start(position).0))
     }
 
-    /// Returns the next earlier position to read from: the start of the segment of `from`, or else the start
-    /// of the previous segment. `None` if this timeline has no WAL before `from`.
+    /// Returns an earlier position to read from: the start of the segment of `from`, or of the previous
+    /// segment if `from` is already at a start. `None` if this timeline has no WAL before `from`.
     fn earlier(&self, timeline: Timeline, from: Lsn) -> Result<Option<Lsn>, WalReadError> {
         let start = self.segment.start(from);
         if start < from {
@@ -235,8 +235,8 @@ impl WalReader {
     /// Finds the consecutive files that start with the segment of `from`. `None` if that segment is missing,
     /// or is preallocated and still empty.
     ///
-    /// `pg_waldump` needs the exact end. Otherwise it would wait five seconds for the next file whenever WAL
-    /// ends at a segment boundary, and that would delay an election.
+    /// `pg_waldump` must be told where the files end. Otherwise it would wait five seconds for the next file
+    /// whenever WAL ends at a segment boundary, and that would delay an election.
     fn files(&self, timeline: Timeline, from: Lsn) -> std::io::Result<Option<SegmentFiles>> {
         let first = self.segment.file_name(timeline, from);
         if !self.has_header(&first)? {

@@ -1,9 +1,10 @@
 //! Creates extensions and grants rights in a database whose owner is not trusted.
 //!
-//! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. A
-//! trusted extension is created with the owner's rights. The script of an untrusted extension runs as the
-//! superuser and may use any object in its schema. So that schema must belong to the superuser, unless the
-//! resource (the PostgresDatabase) itself names the schema. Tested by `tests/servers/databases.rs`.
+//! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. An
+//! extension that PostgreSQL marks as `trusted` is created with the owner's rights. Any other extension's
+//! script runs as the superuser and may use any object in its schema. That schema must therefore belong to
+//! the superuser; this is not checked if the resource (the PostgresDatabase) or the extension itself names
+//! the schema. Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ const PUBLIC: &str = "public";
 /// In `GRANT`, this name means all roles, even if it is quoted. No real role can have it.
 const ALL_ROLES: &str = "public";
 
-/// After this many consecutive crashes while creating an extension, the extension is not tried again.
+/// An extension is not tried again after PostgreSQL has crashed this many times in a row while creating it.
 pub(super) const MAX_CRASHES: u8 = 3;
 
 /// What a resource wants to have inside a database.
@@ -76,8 +77,8 @@ pub async fn ensure_contents(
         }
         count_attempts(session, uid, database, |begun| *begun.entry(name.clone()).or_default() += 1).await?;
         let outcome = session.batch("create an extension", &make).await;
-        // Only crashes should count, so reset the count after an ordinary error too. After a crash, the reset
-        // itself fails and the attempt stays counted.
+        // The attempt was counted in advance, but only crashes should count. So reset the count after a
+        // success or an ordinary error. After a crash, the reset itself fails and the attempt stays counted.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
         outcome?;
@@ -223,8 +224,8 @@ fn grant_statements(owner: &str, role: &str, access: Access) -> Result<Vec<Strin
     ])
 }
 
-/// Statements that revoke all rights of a role. They skip the role's own objects, because it would lose its
-/// access to them. `PUBLIC` keeps `USAGE` on the schema, which PostgreSQL grants by default.
+/// Statements that revoke all rights of a role, except on the objects that it owns and must still access. The
+/// pseudo-role `public` (all roles) keeps `USAGE` on the schema, which PostgreSQL grants by default.
 async fn revoke_statements(
     session: &Session,
     owner: Option<&str>,

@@ -1,10 +1,10 @@
 //! Records which role or database belongs to which resource (PostgresRole or PostgresDatabase). This registry
 //! is JSON in the comment on a `NOLOGIN` role.
 //!
-//! A role's comment is replicated, and changes in the same transaction as the objects. Other places do not
-//! fit: comments on the objects belong to users, and a table would show up in users' dumps. `pg_dumpall`
-//! copies the comment to other clusters, so the registry includes the system identifier of its own cluster.
-//! Every role can read the comment, so it must contain nothing that allows guessing passwords offline.
+//! A role's comment is replicated, and can change in the same transaction as the objects that it lists. Other
+//! places do not fit: those objects' own comments belong to users, and a table would show up in users' dumps.
+//! `pg_dumpall` copies the comment to other clusters, so the registry includes its own cluster's system
+//! identifier. Every role can read the comment, so nothing in it may allow guessing passwords offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +45,8 @@ pub(super) struct RegistryEntry {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) member_of: BTreeSet<String>,
     /// The role that owned the database when `grants` were applied. It is recorded because the grants also
-    /// cover the tables that this role creates later. If `grants` is empty, the owner that the resource asks
-    /// for.
+    /// cover the tables that this role creates later. While `grants` is empty, this field holds the owner
+    /// that the resource asks for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
     /// The rights that were granted on the tables of the database.

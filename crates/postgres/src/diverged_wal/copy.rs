@@ -131,7 +131,7 @@ fn diverged(wal: &Path, size: SegmentSize, fork: Option<Position>) -> Result<Vec
     Ok(found)
 }
 
-/// Whether the file starts with a page of the segment at `start`, unlike a recycled or preallocated file.
+/// Whether the first page header has the WAL address `start`. False for a recycled or preallocated file.
 fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
     let mut header = [0; 16];
     match File::open(path)?.read_exact(&mut header) {
@@ -193,7 +193,7 @@ fn has_same_content(one: &Path, other: &Path) -> Result<bool, DurableError> {
     }
 }
 
-/// Copies a file durably. `fs::copy` shares the blocks if the file system can.
+/// Copies a file durably. `fs::copy` makes a copy-on-write clone if the file system supports that.
 fn copy(from: &Path, to: &Path) -> Result<(), DurableError> {
     fs::copy(from, to).map_err(DurableError::at("copy", from))?;
     File::open(to).and_then(|file| file.sync_all()).map_err(DurableError::at("fsync", to))

@@ -1,4 +1,4 @@
-//! Manages one physical replication slot for each member, on every member that can become the leader.
+//! Manages physical replication slots: every member that can become the leader keeps one slot per member.
 //!
 //! This module never drops a slot that is in use or that a user has created. No member streams from the slots
 //! on a standby, so the agent advances them; otherwise they would retain WAL forever. An unused slot must not
@@ -132,8 +132,8 @@ SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
     }
 }
 
-/// On a standby, advances a member's slot to a position that the member has flushed from the leader. Never
-/// moves the slot backward, or beyond what this server has replayed.
+/// Advances the slot that this standby keeps for `member`. `to` is a position up to which `member` has
+/// flushed the leader's WAL. Never moves the slot backward, or beyond what this server has replayed.
 pub async fn advance_slot(session: &Session, member: Incarnation, to: Lsn) -> Result<(), SqlError> {
     const ADVANCE: &str = "\
 SELECT pg_replication_slot_advance(slot_name, least($2::text::pg_lsn, pg_last_wal_replay_lsn()))

@@ -31,10 +31,10 @@ pub enum NamesError {
 
 /// Applies `settings.protocol.names` on a primary. `from` is the previous value, or [`Names::Unknown`].
 ///
-/// If commits may not have waited before, this first sets a placeholder name that no standby has, proves that
-/// commits wait, and then sets the real names. To change from one quorum to another, a write and a reload are
-/// enough: processes may use either quorum for a while, and the record lists both (§6). To make every
-/// walsender use the new names, terminate the walsenders afterwards.
+/// If the new names make commits wait and `from` is not known to, this first sets a placeholder name that no
+/// standby has, proves that commits wait, and then sets the real names. From one quorum to another, writing
+/// the file and reloading is enough: processes may use either quorum for a while, and the record lists both
+/// (§6). To make every walsender use the new names, terminate the walsenders afterwards.
 pub async fn apply_standby_names(
     layout: &Layout,
     session: &Session,
@@ -67,8 +67,8 @@ async fn write_names(
     Ok(())
 }
 
-/// Proves that commits wait, by making a commit and seeing it in the wait event `SyncRep`. The names must be
-/// the placeholder, which no standby satisfies.
+/// Proves that commits wait, by making a commit and seeing it in the wait event `SyncRep`.
+/// `synchronous_standby_names` must already be the placeholder, a name that no standby has.
 ///
 /// The commit's session is then terminated, so the commit stays local and is never acknowledged (P4).
 pub async fn prove_commits_wait(

@@ -1,8 +1,8 @@
 //! Lists this server's walsenders and how far their standbys have flushed.
 //!
-//! A member's standby uses `m_<incarnation>` as both its application name and its role. A walsender counts as
-//! that member's only if *both* match (I10). A NULL position means unknown (P14). Tested by
-//! `tests/servers/standby_names.rs`, too.
+//! A member's standby connects with `m_<incarnation>` as both its application name and its database role. A
+//! walsender belongs to that member only if *both* match (I10). A NULL position means unknown (P14). More
+//! tests are in `tests/servers/standby_names.rs`.
 
 use std::collections::BTreeSet;
 
@@ -71,9 +71,9 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
-/// Terminates the walsenders of these members, or of all members, and returns their number. A running
-/// walsender reloads `synchronous_standby_names` at an unknown time, but its replacement starts with the
-/// current value (§6).
+/// Terminates the walsenders of the members in `of` (`None`: all members), and returns how many. This makes a
+/// new `synchronous_standby_names` take effect: a running walsender reloads it at an unknown time, but its
+/// replacement starts with the current value (§6).
 pub async fn end_walsenders(
     session: &Session,
     of: Option<&BTreeSet<Incarnation>>,

@@ -22,8 +22,8 @@ use crate::settings::SUPERUSER;
 use crate::stall::{Sample, Stalled, run_unless_stalled};
 use crate::steps::{self, StepKind};
 
-/// Keeps statements and their errors out of `pg_stat_statements` and out of the server's log. That includes
-/// the messages of libraries such as `auto_explain`, and the postmaster's message about a crashed process.
+/// The session's settings. Some keep statements and their errors out of `pg_stat_statements` and the server's
+/// log, even out of messages from libraries such as `auto_explain` and from the postmaster after a crash.
 const OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off \
      -c standard_conforming_strings=on -c synchronous_commit=local -c log_min_messages=fatal -c log_statement=none \
      -c track_activities=off -c pg_stat_statements.track=none";
@@ -182,8 +182,8 @@ impl ErrorMessage {
         Ok(error)
     }
 
-    /// Adds the line in the file to the error. If the file is a Secret, removes the text that PostgreSQL
-    /// quotes, because it may be a password.
+    /// Adds the script's line number to the error. If the script comes from a Secret, removes the quoted part
+    /// of PostgreSQL's message, because it may be a password.
     fn at(self, statement: &Statement, contents: Contents) -> RunError {
         let before = self.position.map_or(0, |position| position.saturating_sub(1));
         let lines = statement.text.chars().take(before).filter(|letter| *letter == '\n').count();

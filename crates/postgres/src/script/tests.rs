@@ -47,7 +47,7 @@ fn semicolons_within_quotes_are_text() {
     ] {
         assert_one_statement(text);
     }
-    // A string continues an `E'…'` string, and inherits its escapes, only after a line break.
+    // A plain string after `E'…'` inherits its backslash escapes only if a line break separates the two.
     assert_eq!(split(r"SELECT E'a' '\'; SELECT 2").len(), 2);
 }
 

@@ -57,9 +57,9 @@ pub async fn has_processed_signals(layout: &Layout, timeout: Duration) -> bool {
     probe_connection(layout, timeout).await == ProbeResult::Answered
 }
 
-/// Waits until the postmaster has also started every process that its children requested before this call.
-/// The postmaster may accept one more connection before it starts such a process, so two probes are needed.
-/// Returns false unless both are answered within `timeout`.
+/// Like [`has_processed_signals`], but also waits until the postmaster has started every process that its
+/// children asked for before this call, such as a walreceiver. It may accept one more connection before it
+/// starts such a process, so two probes are needed. Returns false unless both are answered within `timeout`.
 ///
 /// Both connections are opened at once, since the postmaster accepts them one at a time anyway. The backends
 /// that answered them have exited when this returns.

@@ -36,7 +36,7 @@ pub struct ObservedStandby {
     pub started: i64,
     /// The replayed timeline.
     pub timeline: Timeline,
-    /// The last position that a walreceiver has flushed since this start; `None` if there was none yet (P8).
+    /// The last WAL position that a walreceiver has flushed in this run of PostgreSQL, if any (P8).
     pub received: Option<Lsn>,
     /// The time since the last message from the upstream, by the local clock. All received WAL is at least
     /// this old.
@@ -156,8 +156,8 @@ impl Prober {
         if column::<bool>(WHAT, &row, 0)? {
             let streaming = column::<Option<bool>>(WHAT, &row, 5)?.unwrap_or(false);
             let received_timeline = column::<Option<i64>>(WHAT, &row, 6)?.map(timeline).transpose()?;
-            // Replay may still be on an older timeline than the walreceiver, so query the replayed timeline
-            // at every observation until both are equal.
+            // Replay may still be on an older timeline than the walreceiver. Query the replayed timeline at
+            // every observation, unless the walreceiver streams on the one that was last replayed.
             let replay = match self.timeline {
                 Some(known) if streaming && received_timeline == Some(known) => {
                     self.replication.close();

@@ -2,8 +2,8 @@
 //!
 //! While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
 //! Replication always needs a certificate of this cluster (I10), and the superuser needs its password over
-//! the network. Users' lines come after the agent's. Connections are refused with `reject` lines, so that
-//! clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
+//! the network. Lines from the cluster's spec come after the agent's. Connections are refused with `reject`
+//! lines, so that clients get SQLSTATE 28000 (P25). Tested by `tests/servers/gate.rs`, too.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -57,9 +57,9 @@ impl HbaLine {
         Ok(Self { before: hba::with_password(text, SUPERUSER), line: line() })
     }
 
-    /// Replaces each option that refers to a Secret with a reference to a file. The secret value must not be
-    /// in the line, because PostgreSQL logs the whole line after each failed login. If a file is missing, the
-    /// line admits no client.
+    /// Replaces each reference to a Secret with the path that `file` returns for it. The secret value must
+    /// not be in the line, because PostgreSQL logs the whole line after each failed login. If `file` returns
+    /// `None`, the line becomes a `reject` line.
     pub fn with_options_from(
         self,
         file: impl Fn(&Reference) -> Option<PathBuf>,
@@ -92,8 +92,8 @@ pub struct Hba {
     pub superuser_over_network: bool,
     /// Lines of the user, which come after those of the agent.
     pub user_lines: Vec<HbaLine>,
-    /// The database and role with which the user's SQL checks of a restored database may log in while the
-    /// gate is closed ([`crate::checks`]).
+    /// A database and role that may log in over the Unix socket while the gate is closed, to run the user's
+    /// SQL checks on a restored database ([`crate::checks`]).
     pub checked: Option<(String, String)>,
 }
 
@@ -129,8 +129,8 @@ impl Hba {
         // the primary may be waiting for the member that has to rewind (I12). The files reveal nothing that
         // the WAL stream does not.
         add(&format!("hostssl {SUPERUSER} +{MEMBER_GROUP} all cert map={MEMBER_MAP}"));
-        // Replication roles need the certificate, and no other role may replicate (I10). `+group` does not
-        // match the superuser, because `pg_hba.conf` counts only explicit membership.
+        // Replication roles need the certificate, and no other role may replicate (I10). The `+group` line
+        // does not lock out the superuser, because `pg_hba.conf` counts only explicit membership.
         add(&format!("host all +{MEMBER_GROUP} all reject"));
         add("host replication all all reject");
         match self.gate {

@@ -1,10 +1,10 @@
 //! Keeps the values that `initdb` has chosen for `postgresql.conf`: date style, text search configuration,
 //! locale and time zone.
 //!
-//! [`super::ServerSettings::write`] replaces that file, so the values are kept in another file of the data
-//! directory. Clones and rewinds copy that second file, so that all members have the same values. An older
-//! data directory that lacks it keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)` were
-//! built with those defaults (decision 31). Tested by `tests/servers/stock.rs`, too.
+//! [`super::ServerSettings::write`] replaces `postgresql.conf`, so the values are kept in `initdb.conf` in
+//! the data directory. Clones and rewinds copy it, so all members have the same values. An older data
+//! directory without `initdb.conf` keeps PostgreSQL's defaults, because its indexes on `to_tsvector(text)`
+//! were built with those defaults (decision 31). Also tested by `tests/servers/stock.rs`.
 
 use std::path::Path;
 

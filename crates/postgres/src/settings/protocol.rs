@@ -201,8 +201,8 @@ fn truncate_name(name: &str) -> &str {
     name.get(..end).unwrap_or_default()
 }
 
-/// Returns the last primary's values of parameters that must not be lower on a standby (P19). Includes only
-/// those that exceed the value in `wanted`, the parameters of `postgresql.conf`.
+/// Some parameters must be at least as high on a standby as on its last primary (P19). Returns that primary's
+/// values where they exceed those in `wanted`, the parameters of `postgresql.conf`.
 ///
 /// With a lower value, the standby would pause when it replays the higher one, and a promotion would then
 /// shut it down.

@@ -38,7 +38,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("wal_compression", "on"),
 ];
 
-/// The parameter with the libraries that may decode WAL for a logical slot.
+/// The parameter that lists the output plugins: the libraries that may decode WAL for a logical slot.
 const PLUGINS: &str = "output_plugin_libraries";
 
 impl UserParameters {

@@ -1,7 +1,7 @@
 //! Limits how much of its volume the write-ahead log takes.
 //!
-//! The defaults of four parameters follow from the size of the volume and from the space that the data
-//! leaves. PostgreSQL's own defaults keep WAL for an absent standby without limit, and allow 1 GB of WAL
+//! The defaults of four parameters follow from the size of the volume and from the space not taken by
+//! data. PostgreSQL's own defaults keep WAL for an absent standby without limit, and allow 1 GB of WAL
 //! between checkpoints, which fills a small volume. All four take effect with a reload, so data and volume
 //! can grow without a restart. Tested by `tests/servers/slots.rs`, too.
 

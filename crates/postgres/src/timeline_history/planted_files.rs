@@ -7,10 +7,10 @@
 //! or streams again. Tested by `tests/servers/lifecycle.rs`, too.
 //!
 //! If the startup process notices the files before the promotion, the highest planted timeline becomes the
-//! parent of T. A lagging standby then streams its last segment from that timeline's file. So the highest id
-//! also gets a copy of the last segment. The startup process searches upward until an id is missing. The
-//! files are therefore written from the highest id down, so that it cannot pick a planted timeline below the
-//! highest. `tests/differential` tests this on real servers.
+//! parent of T. A lagging standby then requests the last segment under that timeline's id, so this module
+//! also copies the segment to that id. No lower planted timeline may become the parent. The startup process
+//! searches upward until an id is missing, so the history files are written from the highest id down.
+//! `tests/differential` tests this on real servers.
 
 use std::io;
 use std::path::{Path, PathBuf};

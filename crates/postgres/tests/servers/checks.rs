@@ -100,7 +100,7 @@ each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, asyn
     check().await.unwrap();
     let installed = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";
     assert_eq!(session.get::<i64>(installed).await, 0);
-    // Declare the index as descending, which has the same effect as a changed collation.
+    // Mark the index as descending, so that its entries are out of order, as after a change of collation.
     let damage = "UPDATE pg_index SET indoption = '3' WHERE indrelid = 'public.t'::regclass";
     session.sql(damage).await;
     let error = format!("{:?}", check().await.unwrap_err());

@@ -204,7 +204,7 @@ each_major!(a_planting_that_died_after_any_file_is_undone, async |lab| {
         planted_list(&two).store(&planned).unwrap();
         let done = crash_after_files(files, || planted_files::write(&wal, end, &planned).unwrap()).is_some();
         assert_eq!(done, files == 6, "a segment and four histories");
-        // The segment is written first, then the history files from the highest id down.
+        // The segment is written first, then the history files from the highest timeline down.
         let there = planned.iter().filter(|planted| wal.join(file_name(**planted)).exists());
         assert!(wal.join(&segment).exists());
         assert!(there.eq(planned.iter().skip(5_usize.saturating_sub(files))), "after {files} files");
@@ -235,7 +235,7 @@ each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timel
         assert!(again.timeline == end.timeline || again.timeline == target, "{again}");
         assert!(!done || again.timeline == target, "a promotion that was reported is gone: {again}");
         end = again;
-        // A timeline is never tried twice, so the next record names a higher one (P24).
+        // A timeline is never tried twice, so the next promotion gets a higher target (P24).
         target = Timeline(target.0 + 3);
     }
     plant_files(&two, end, target);
@@ -248,7 +248,7 @@ each_major!(a_crashed_promotion_restarts_as_a_standby_and_retries_on_a_new_timel
     assert_eq!(history.fork_of(end.timeline), Some(end.lsn));
 });
 
-/// Returns a killed former primary, the new leader, the fork, and the end of the diverged WAL.
+/// Returns a killed former primary, the new leader, where their WAL diverges, and where the former's ends.
 async fn diverged_pair(lab: &Arc<PgLab>) -> (PgMember, PgMember, Position, Lsn) {
     let (mut one, mut two) = PgMember::synchronous_pair(lab).await;
     one.commit("CREATE TABLE public.t AS SELECT 1 AS x").await;

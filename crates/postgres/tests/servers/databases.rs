@@ -135,7 +135,7 @@ each_major!(what_exists_is_taken_over_only_where_that_is_allowed, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::Exists { .. })), "{refused:?}");
     assert!(logs_in(&one, "by SQL").await, "nothing has changed");
 
-    // A generated password does not replace one that clients use, but a password that the user chose does.
+    // Adoption with a generated password keeps the one that clients use. A later change is applied.
     assert!(ensure_role(&session, &role("r", true, "first")).await.unwrap());
     assert!(logs_in(&one, "by SQL").await);
     assert!(!ensure_role(&session, &role("r", true, "chosen")).await.unwrap());
@@ -182,7 +182,7 @@ each_major!(a_database_that_was_half_made_at_a_crash_is_completed, async |lab| {
     assert_ne!(begun, complete);
     let back = format!("COMMENT ON ROLE matriarch_resources IS '{begun}'");
 
-    // The crash came after CREATE DATABASE.
+    // The crash came after CREATE DATABASE, but before the database's OID was written to the registry.
     session.sql(&back).await;
     ensure_database(&session, &database("d", false)).await.unwrap();
     assert_eq!(registry(&session).await, complete);

@@ -1,4 +1,4 @@
-//! Tests the PostgreSQL behavior that the protocol relies on, by the numbers in `docs/protocol-facts.md`.
+//! Tests the PostgreSQL behavior that the protocol relies on: the numbered facts in `docs/protocol-facts.md`.
 //! These tests check PostgreSQL itself rather than this crate, so they fail if a release changes a fact (§8).
 
 mod cascade;

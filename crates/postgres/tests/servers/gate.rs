@@ -27,8 +27,8 @@ each_major!(p21_sessions_of_a_standby_end_before_it_could_let_them_write, async 
     let mut two = PgMember::standby_of(&mut one, 2).await;
     // Closing the gate must work even if process titles do not show which clients are authenticating.
     two.configure(user_parameters(&[("update_process_title", "off")], &[])).await;
-    // `pg_stat_activity` does not list a background worker without a database. Closing the gate must not
-    // mistake it for a client.
+    // Start a background worker without a database. `pg_stat_activity` does not list it, so closing the gate
+    // could mistake it for a client that is still authenticating.
     session.sql("CREATE EXTENSION pg_prewarm").await;
     two.wait_replayed(one.flushed().await).await;
     let start_worker = "SELECT autoprewarm_start_worker()";

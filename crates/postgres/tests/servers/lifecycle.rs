@@ -41,7 +41,7 @@ each_major!(a_clone_streams_and_acknowledges_under_its_own_name, async |lab| {
     assert_eq!(seen.upstream_host.as_deref(), Some("pg.test"));
     assert_eq!(two.count("t").await, 1);
 
-    // An active slot is never dropped, even if its member is not listed.
+    // An active slot is never dropped, even if its member is not among those to keep.
     let nobody = std::collections::BTreeSet::new();
     let outcome = slots::drop_slots_except(&session, &nobody).await.unwrap();
     assert_eq!((outcome.in_use.len(), outcome.dropped.len()), (1, 0), "{outcome:?}");

@@ -27,7 +27,8 @@ each_major!(p17_a_frozen_standby_holds_a_fast_stop_up, async |lab| {
     assert!(one.ends_within(TIMEOUT).await);
 });
 
-/// A primary, a healthy standby, a standby with a frozen walreceiver, and the pids of both walsenders.
+/// `one` is the primary, `two` a healthy standby, and `three` a standby with a frozen walreceiver. `good` and
+/// `frozen` are the pids of the walsenders for `two` and `three`.
 struct FrozenCluster {
     one: PgMember,
     two: PgMember,
@@ -64,7 +65,7 @@ each_major!(p17_a_stop_may_be_killed_when_the_good_standbys_walsender_has_ended,
         lab.binaries.major() >= postgres::Major(18),
         "since 18, the checkpointer waits for all walsenders"
     );
-    // The walsender ends once its standby has flushed the last record, after the control file is updated.
+    // The control file is updated first. The good walsender ends later, when `two` has flushed all WAL.
     let control = one.control().await;
     assert_eq!(control.state, ClusterState::ShutDown);
     assert!(is_alive(frozen) && !one.ends_within(Duration::ZERO).await, "nobody waits for the frozen one");
@@ -81,8 +82,8 @@ each_major!(p17_a_walsender_in_the_middle_of_a_write_holds_up_the_shutdown_check
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_ne!(one.control().await.state, ClusterState::ShutDown, "the checkpoint did not wait");
     assert!(is_alive(good), "its standby would lack the last record");
-    // Terminate the walsender, which would otherwise wait for `wal_sender_timeout`. One signal is not enough
-    // while it is blocked in a write.
+    // Terminate the frozen standby's walsender, which would otherwise wait for `wal_sender_timeout`. One
+    // signal is not enough while it is blocked in a write.
     let start = Instant::now();
     while is_alive(frozen) {
         assert!(start.elapsed() < SOON, "it does not end\n{}", one.log());

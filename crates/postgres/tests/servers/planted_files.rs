@@ -82,8 +82,8 @@ each_major!(p11_a_promotion_is_complete_before_its_first_checkpoint, async |lab|
 
 each_major!(p11_a_promotion_without_its_first_record_is_not_complete, async |lab| {
     let (mut two, _three, end, planned) = planted(&lab).await;
-    // Once PostgreSQL has logged this message, it fetches the parent's history file only once more: right
-    // before it writes the new history file. The `restore_command` below pauses the promotion at that point.
+    // After the log message below, PostgreSQL fetches the history file of timeline 3 only once more: right
+    // before it writes that of the new timeline. The `restore_command` pauses the promotion at that point.
     wait_for_log(&two, "new target timeline is 3").await;
     let asked = lab.path().join("asked");
     let hold = format!("test %f = 00000003.history && : > {} && /bin/sleep 10; false", asked.display());

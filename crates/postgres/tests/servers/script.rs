@@ -1,4 +1,4 @@
-//! Tests users' SQL scripts: which statements work, how errors are reported, and that no SQL leaks.
+//! Tests users' SQL scripts: which statements work, how errors are reported, and that their text is hidden.
 
 use std::sync::Arc;
 use std::time::Duration;

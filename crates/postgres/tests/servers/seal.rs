@@ -17,7 +17,7 @@ each_major!(p08_everything_acknowledged_is_below_the_reported_end, async |lab| {
     let (one, mut two) = PgMember::synchronous_pair(&lab).await;
     let client = one.client().await;
     client.batch_execute("CREATE TABLE public.t (x int, y text)").await.unwrap();
-    // The standby has flushed an acknowledged commit, but may not have replayed it yet.
+    // Wait for the table: the standby has flushed the commit, but may not have replayed it yet.
     two.wait_replayed(one.flushed().await).await;
     for round in 0..5 {
         let before = two.count("t").await;
@@ -112,8 +112,8 @@ each_major!(p08_a_killed_standby_still_reports_what_it_had_acknowledged, async |
     drop(session);
     two.kill().await;
     one.kill().await;
-    // After a restart, PostgreSQL reports the start of a segment as its receive position if the upstream
-    // sends nothing, and no position if there is no upstream.
+    // After a restart, the receive position does not show the end of WAL: it is the start of a segment if the
+    // upstream sends nothing, and missing if there is no upstream.
     two.start_standby(Some(one.upstream())).await;
     let asked =
         two.wait_for("request", |o| matches!(o, Observation::Standby(s) if s.received.is_some())).await;
@@ -148,7 +148,7 @@ each_major!(p23_a_clean_stop_ends_where_the_standby_ends, async |lab| {
     one.sql("CREATE TABLE public.t AS SELECT 1 AS x").await;
     one.stop(ShutdownMode::Fast).await;
     let control = one.control().await;
-    // Add zero-filled files like preallocated segments. `pg_waldump` fails if it picks one of them.
+    // Imitate preallocated segments. `shutdown_end` must not let `pg_waldump` pick one, or it fails.
     for number in 0..64 {
         let ahead = one.layout.wal().join(format!("{:08X}{:016X}", 0xFF, number));
         std::fs::write(ahead, [0; 8192]).unwrap();
@@ -183,7 +183,7 @@ each_major!(p19_a_standby_with_too_low_values_restarts_with_those_of_its_log, as
     let control = two.control().await;
     let floors = postgres::settings::floors(&control, &two.settings.user.effective(), lab.binaries.major());
     assert_eq!(floors, BTreeMap::from(higher.clone()));
-    // The floors are the values that the standby's WAL requires. It does not start if any one is left out.
+    // The floors are the minimum values that the WAL requires. The standby needs every one of them to start.
     for (name, value) in higher {
         two.settings.protocol.floors = floors.clone();
         two.settings.protocol.floors.remove(&name);

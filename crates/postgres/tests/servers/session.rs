@@ -1,5 +1,5 @@
-//! Tests that users can neither shadow the catalog in the agent's sessions nor see the password verifiers in
-//! its SQL.
+//! Tests that users can neither shadow the catalog in the agent's sessions nor see password verifiers in the
+//! agent's SQL statements.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ each_major!(a_temporary_table_does_not_stand_in_for_one_of_the_catalogs, async |
     const MEANT: &str = "SELECT 'pg_roles'::regclass = 'pg_catalog.pg_roles'::regclass";
     let one = PgMember::primary(&lab, 1).await;
     for session in [one.session().await, one.session_in("postgres").await] {
-        // A user's function or event trigger could create such a table in this session.
+        // A user's function or event trigger could create a table that shadows the catalog in this session.
         session.sql("CREATE TEMPORARY TABLE pg_roles (rolname name)").await;
         assert!(session.get::<bool>(MEANT).await);
     }

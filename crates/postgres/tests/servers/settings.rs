@@ -92,7 +92,7 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
     ] {
         session.sql(lower).await;
     }
-    // By default, a subscription confirms changes to its publisher that a failover may still lose.
+    // By default, a subscription confirms changes to its publisher while a failover could still lose them.
     let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
     session.sql(subscribe).await;
     let found = parameters::lowered_synchronous_commit(&session).await.unwrap();

@@ -89,7 +89,7 @@ each_major!(
         let refused = release_xmin(&one.layout, three.incarnation, TIMEOUT).await;
         assert!(matches!(refused, Err(ReplicationConnectionError::Refused(_))), "in use: {refused:?}");
 
-        // Switch over. The third member then no longer streams from the first.
+        // Stop `three` and switch over, so that the slot of `three` on `one` is unused but keeps its `xmin`.
         three.stop(ShutdownMode::Fast).await;
         switch_over(&mut one, &mut two).await;
 

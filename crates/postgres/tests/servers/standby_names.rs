@@ -47,7 +47,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
     assert_eq!(ended, 1);
     let client = one.client().await;
     tokio::time::timeout(TIMEOUT, client.execute(INSERT, &[])).await.expect("acknowledged").unwrap();
-    // The only listed standby is not connected, so commits must wait. An empty value would release them.
+    // List only a standby that is not connected. Commits must wait, which they would not with an empty list.
     let absent = PgMember::new(&lab, 9);
     one.set_names(any_of(&[&absent])).await;
     let waits = tokio::time::timeout(Duration::from_millis(500), client.execute(INSERT, &[])).await;

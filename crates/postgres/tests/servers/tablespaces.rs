@@ -1,4 +1,4 @@
-//! Tests that `CREATE TABLESPACE`, which would crash the standbys, is refused unless tablespaces exist.
+//! Tests that `CREATE TABLESPACE`, which would crash standbys, is refused unless the cluster already has one.
 
 use postgres::session::SqlError;
 use postgres::tablespaces;

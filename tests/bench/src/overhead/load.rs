@@ -112,7 +112,7 @@ impl Pgbench {
     }
 }
 
-/// Parses the latency from a log line: `client transaction microseconds script second microsecond`.
+/// Parses the latency from a line of pgbench's log, whose third field has it in microseconds.
 fn parse_latency(line: &str) -> Option<f64> {
     Some(line.split(' ').nth(2)?.parse::<f64>().ok()? / 1000.0)
 }

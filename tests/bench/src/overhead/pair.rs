@@ -96,9 +96,9 @@ impl AgentPair {
         Ok(())
     }
 
-    /// Kills every process of both members, as a power cut would. The standby goes first. Otherwise it would
-    /// stop streaming for an election when the primary dies, and the copy that the benchmark then makes of
-    /// its data directory would have no upstream.
+    /// Kills every process of both members, as a power cut would. The standby goes first: if it saw the
+    /// primary die, it would drop its upstream to hold an election. The benchmark copies the standby's data
+    /// directory next, and that copy must still name the upstream.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());

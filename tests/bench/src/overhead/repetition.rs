@@ -90,7 +90,7 @@ impl OverheadBench {
     ) -> Result<Self> {
         let root = Scratch::new_in(&settings.storage.directory(), "o");
         let root = root.context("make a directory for the servers")?;
-        // Keep pgbench's logs off the disk.
+        // pgbench logs to `/tmp`, to keep its writes off the servers' disk.
         let load = Pgbench::new(binaries, &PathBuf::from("/tmp"));
         let pair = AgentPair::new(root.path(), binaries).await?;
         let primary = pair.start().await?;
@@ -165,7 +165,7 @@ impl OverheadBench {
     }
 }
 
-/// The number of segments that `min_wal_size` keeps.
+/// How many WAL files to preallocate: as many as `min_wal_size` keeps.
 const WAL_FILES: usize = 32;
 /// Writes a WAL record first, because `pg_switch_wal` does nothing in an empty segment.
 const SWITCH_WAL: &str = "SELECT pg_logical_emit_message(false, 'bench', ''); SELECT pg_switch_wal()";

@@ -7,7 +7,7 @@ use postgres::{Layout, Session};
 
 use super::QUERY_TIMEOUT;
 
-/// Settings that may differ between the two primaries: paths, addresses and the upstream.
+/// Settings that may differ between the compared primaries: paths, addresses and the replication source.
 const MAY_DIFFER: [&str; 9] = [
     "data_directory",
     "config_file",

@@ -54,7 +54,7 @@ impl SettingsWatch {
         Self { seen, task }
     }
 
-    /// Waits until the ConfigMap `name` contains `wanted`, and returns when that version arrived.
+    /// Waits until the ConfigMap `name` contains `wanted`, and returns the arrival time of that version.
     async fn contains(&mut self, name: &str, wanted: &str) -> Result<Instant> {
         let arrival = |seen: &LatestSettings| {
             let (settings, at) = seen.get(name)?;

@@ -13,8 +13,8 @@ use super::operator::OperatorLauncher;
 use super::stand_ins::StandIns;
 use crate::process::{self, ProcessMemory};
 
-/// The pause between the last applied object and the idle measurement. The operator still writes statuses and
-/// Events in this time, and runs the reconciles that were queued.
+/// How long to wait after the operator has applied the last object, before the idle measurement starts. In
+/// this time it still writes statuses and Events, and runs queued reconciles.
 const SETTLE: Duration = Duration::from_secs(15);
 
 /// The result of one repetition.
@@ -90,7 +90,7 @@ pub(super) async fn measure_once(
     tokio::time::sleep(rest).await;
     let after = operator.metrics().await?;
     let cpu_time = process::cpu_time(operator.pid())?.saturating_sub(cpu_time);
-    // Scale to the nominal period, because the sleep may have lasted longer.
+    // The sleep may have lasted longer than `rest`, so scale the CPU time down to `rest`.
     let cpu_time = cpu_time.mul_f64(rest.as_secs_f64() / begun.elapsed().as_secs_f64());
     let at_rest = process::memory(operator.pid())?;
 

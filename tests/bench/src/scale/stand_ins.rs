@@ -77,7 +77,7 @@ async fn form(world: &OperatorWorld, name: String, instances: u32) -> Result<()>
     world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
     let start = Instant::now();
     loop {
-        // Ignore conflicts, because the next iteration reads the object again.
+        // Ignore a step that ends early, as on a write conflict: the next step reads everything again.
         let _ = Box::pin(fake_agents::take_turn(world, &name)).await;
         let status = world.status(&name).await;
         if is_healthy(&status, instances) {

@@ -1,6 +1,6 @@
 //! Renders the results of the operator's scale benchmark as a Markdown table. For each number of clusters, it
-//! shows the median and the worst value of the repetitions, and percentiles of the time until an edit of the
-//! spec reaches the agents' ConfigMap.
+//! shows the median and worst value of each measurement over all repetitions. It also shows percentiles of
+//! the time that a spec edit takes to reach the agents' ConfigMap.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -82,8 +82,8 @@ pub(crate) struct WriteArguments {
     /// The table for rows, and the prefix of the other tables. Missing tables are created.
     #[arg(long, default_value = "t", value_parser = identifier)]
     table: String,
-    /// Store the user's password again with one round of hashing instead of 4096, so that logins do not take
-    /// CPU time from a database on the same machine. Use this only with a disposable database.
+    /// Rehash the user's password with one SCRAM round instead of 4096, so that logins do not take CPU time
+    /// from a database on the same machine. Use this only with a disposable database.
     #[arg(long)]
     cheap_logins: bool,
     /// Read through this host as well.
@@ -100,7 +100,7 @@ enum ConnectionChoice {
     Kept,
     /// Open a new connection for each attempt.
     Fresh,
-    /// Run one writer of each kind.
+    /// Run writers with kept connections and writers with fresh ones.
     Both,
 }
 

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 /// This timeout is generous because it only has to catch a hang.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Directories of server programs, separated as in `PATH`. Set when the tests run inside a root file system.
+/// The environment variable that lists directories of server programs, separated as in `PATH`. `cargo xtask`
+/// sets it when it runs the tests inside a separate root file system.
 const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// Returns the directories that [`SERVERS_VARIABLE`] names, or else that of the newest installed version.
+/// Returns the directories in [`SERVERS_VARIABLE`]. The default is `bin` of the newest installed version.
 pub(super) fn programs() -> Vec<PathBuf> {
     if let Some(directories) = std::env::var_os(SERVERS_VARIABLE) {
         return std::env::split_paths(&directories).collect();

@@ -1,7 +1,7 @@
 //! Parses a connection URI, such as the one in an app Secret, and resolves its host.
 //!
 //! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for the other times. An
-//! unknown parameter is an error, so that a test cannot pass because a setting was ignored.
+//! unknown parameter is an error, because ignoring a setting could let a test pass wrongly.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -84,7 +84,8 @@ fn count_holes(lengths: &BTreeMap<i32, i64>, entries: &[StoredAppend]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Walks each list backward, and tracks the earliest acknowledgment among the entries already visited.
+/// Finds appends that precede one that was acknowledged before they began. Walks each list backward; `later`
+/// holds each writer's earliest acknowledgment among the entries already visited.
 fn find_reordered(logs: &[&WriterLog], entries: &[StoredAppend], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()

@@ -9,7 +9,7 @@ use crate::attempt::LoggedAttempt;
 use crate::outcome::AttemptOutcome;
 use crate::workload::KEPT_FOR;
 
-/// Compares a log with the database. `rows` maps attempt numbers to counts.
+/// Compares a log with the database. `rows` maps an attempt's number to how many rows have that number.
 pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
     let (outcomes, in_flight) = super::outcomes_by_number(attempts);

@@ -114,7 +114,7 @@ pub(crate) fn judge(logs: &[&WriterLog], skew: u64, verdicts: &mut [Verdict]) ->
     members
 }
 
-/// Returns for each timeline when the first acknowledgment on a later timeline arrived.
+/// Maps each timeline to the time at which the first acknowledgment on a later timeline arrived.
 fn superseded(spans: &Spans) -> BTreeMap<u32, u64> {
     let mut first = u64::MAX;
     let mut at = BTreeMap::new();

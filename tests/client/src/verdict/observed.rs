@@ -1,4 +1,4 @@
-//! Searches the results of polling each member for two members that were out of recovery at once.
+//! Checks whether two members were out of recovery at once, using the logs of the observers that poll them.
 //!
 //! Two primaries on the same timeline are a violation, because a promotion always starts a new timeline. Two
 //! primaries on different timelines are only reported: an isolated member stays out of recovery until it is

@@ -10,7 +10,7 @@ use crate::attempt::Workload;
 use crate::outcome::Failure;
 use crate::session::{ClientSession, Connector};
 
-/// Creates the tables, retrying until `timeout`. Each workload comes with its number of accounts or lists.
+/// Creates the tables, retrying until `timeout`. Each `i32` is how many accounts or lists its workload uses.
 pub(crate) async fn prepare(
     connector: &Connector,
     table: &str,
@@ -50,7 +50,7 @@ async fn try_prepare(
     dialect(&session).await
 }
 
-/// Some PostgreSQL-compatible servers have no timeline, or refuse to report it.
+/// Checks whether the server reports its timeline. Some PostgreSQL-compatible servers have none, or refuse.
 async fn dialect(session: &ClientSession) -> anyhow::Result<Dialect> {
     match session.run(&format!("SELECT {TIMELINE}"), &[]).await {
         Ok(_) => Ok(Dialect { timeline: true }),

@@ -1,4 +1,4 @@
-//! Writes through an sqlx pool while the primary changes. See `run.sh` for the output.
+//! Writes through an sqlx pool while the primary changes. `tests/drivers/run.sh` describes the output.
 
 use std::time::{Duration, Instant};
 

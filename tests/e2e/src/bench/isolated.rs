@@ -1,4 +1,4 @@
-//! Measures for how long a primary that is cut off goes on acknowledging writes of a client on its own node.
+//! Measures how long an isolated primary keeps acknowledging writes to a client on the same node.
 //!
 //! This module only counts. Later, the logs of all clients show whether those writes are in the database, and
 //! whether another member acknowledged writes at the same time.

@@ -30,7 +30,7 @@ pub(crate) struct Series {
 
 /// The command-line option that makes the benchmark change an unrelated EndpointSlice continuously.
 pub(crate) const SLICE_CHANGES: &str = "slice-changes";
-/// The default duration, in seconds, of a fault that must cause no failover.
+/// The default duration in seconds of faults that must not cause a failover, such as an API server outage.
 pub(crate) const DEFAULT_AWAY_S: u64 = 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -45,13 +45,13 @@ pub(crate) struct ResultLine {
     /// Whether an unrelated EndpointSlice changed every 500 ms, so that kube-proxy's rate limit applies (K4).
     #[serde(default)]
     pub(crate) slice_changes: bool,
-    /// Whether clients ran other workloads besides single rows.
+    /// Whether clients ran other workloads besides writing single rows.
     #[serde(default)]
     pub(crate) more_clients: bool,
     /// The name of the background load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) under: Option<String>,
-    /// The duration of a fault that must cause no failover, if it differed from [`DEFAULT_AWAY_S`].
+    /// The duration of a fault that must not cause a failover, if `--away` differed from [`DEFAULT_AWAY_S`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_s: Option<u64>,
     /// The fixed duration of the fault, if `--lasts` set one.
@@ -66,24 +66,24 @@ pub(crate) struct ResultLine {
     pub(crate) from: String,
     /// The primary after the fault.
     pub(crate) to: String,
-    /// How long the injection took. `epoch_ms` is measured from its start, so it may be this much too high.
+    /// How long injecting the fault took. `epoch_ms` includes this time, so it may be too high by as much.
     #[serde(default)]
     pub(crate) made_ms: u64,
     /// Milliseconds from just before the fault until the record showed a new epoch whose gate had opened. It
     /// is missing if no new epoch began.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
-    /// The longest time without an acknowledgement, by kind of connection, from the fault until writes
-    /// resumed. For a fault that must cause no failover, the period ends when the fault does.
+    /// By kind of connection, the longest time without an acknowledged write. Measured from the fault until
+    /// writes resumed or, for a fault that must not cause a failover, until the fault ended.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// The longest time without an acknowledgement after the period of `gap_ms`, until record, labels, route
-    /// and databases agreed again.
+    /// Like `gap_ms`, but from the end of its period until the cluster had healed: the record, the pod
+    /// labels, the write Service and the databases agreed again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,
-    /// The time from the end of the fault until record, labels, route and databases agreed again.
+    /// The time from the end of the fault until the cluster had healed.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
-    /// The longest time after the fault in which record, label and write route disagreed on the primary.
+    /// The longest time after the fault in which record, label and write Service disagreed on the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) apart_ms: Option<u64>,
     /// All acknowledged writes of the repetition, including lost ones.
@@ -93,7 +93,7 @@ pub(crate) struct ResultLine {
     /// Acknowledged rows missing from the database. They fail the repetition unless the durability mode
     /// allows loss.
     pub(crate) lost: u64,
-    /// The bytes of WAL that the system reported as lost. Set only if the mode allowed the lost rows.
+    /// The bytes of WAL that the system reported as lost. Set only if the durability mode allowed the loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_bytes: Option<i64>,
     /// The writes that an isolated primary acknowledged to a client on its node. Included in `acknowledged`.

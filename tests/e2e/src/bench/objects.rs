@@ -1,6 +1,6 @@
 //! Watches the objects that may name a primary: a namespace's pods, Leases, EndpointSlices and Endpoints.
-//! Polling four kinds of objects ten times a second would cost the API server a quarter of a core on the
-//! machine that is being measured.
+//! It uses watches, because polling these four kinds ten times a second would cost the API server a quarter
+//! of a core on the machine that is being measured.
 //!
 //! Each benchmarked system has its own way to find the primary in these objects.
 
@@ -34,8 +34,8 @@ pub(crate) struct WatchedObjects {
 }
 
 impl WatchedObjects {
-    /// Watches for as long as the stream is polled. After each change the stream yields whether the state is
-    /// known. The state is unknown until all objects are listed, and while the API server does not answer.
+    /// Returns the objects, and a stream that updates them while it is polled. It yields after each change or
+    /// probe: false until all objects are listed, or if a watch or the probe has just failed; otherwise true.
     pub(crate) fn watch(world: &E2eWorld, namespace: &str) -> (Arc<Self>, impl Stream<Item = bool> + use<>) {
         let (pods, of_pods) = watch_kind(world.api(namespace));
         let (leases, of_leases) = watch_kind(world.api(namespace));

@@ -2,7 +2,7 @@
 //! deployed as its documentation recommends, with either its recommended or its fastest valid settings.
 //!
 //! This module defines what counts as a term (Patroni's equivalent of an epoch), and when Patroni is healthy.
-//! The benchmark must neither help nor hinder Patroni: it only ends its own faults, and restarts nothing.
+//! The benchmark must neither help nor hinder Patroni: it only undoes its faults, and restarts nothing.
 //! Where the manifests leave a choice, they use the option that is better for Patroni.
 
 mod objects;
@@ -80,8 +80,8 @@ pub(crate) struct Patroni<S> {
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// The pod's `status` annotation as the leader left it when its container was lost. In the new term, the
-    /// leader does not count as running until it writes a different status.
+    /// If the same pod leads again after losing its container: the `status` annotation that the old container
+    /// left. The leader does not count as running until it writes a different status.
     stale: String,
 }
 
@@ -218,7 +218,7 @@ impl<S: Setting> System for Patroni<S> {
 impl<S> Patroni<S> {
     fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // As PID 1, Patroni starts a child with the same command line, so one pattern matches both.
+        // Matches Patroni's PID 1 (`supervisor`) and its child (`agent`), which have the same command line.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),

@@ -15,12 +15,12 @@ use super::table::{self, grouped};
 use super::timeline::{FaultTimeline, NOBODY, UNKNOWN};
 use crate::faults::FaultSequence;
 
-/// The width of the picture, followed by the edges of the plot area.
+/// The width of the picture. `LEFT`, `RIGHT` and `TOP` are the edges of the plot area.
 const WIDTH: f64 = 960.0;
 const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
-/// The height of a panel, which shows the writes over one kind of client connection, such as `kept` (one
+/// The height of a panel. Each panel charts the writes of one kind of client connection, such as `kept` (one
 /// connection for all writes).
 const PANEL_HEIGHT: f64 = 110.0;
 const PANEL_GAP: f64 = 26.0;

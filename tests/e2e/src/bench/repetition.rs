@@ -1,8 +1,8 @@
 //! One repetition of the failover benchmark: causes a fault while clients write, waits for its effect, ends
 //! it, and judges the result.
 //!
-//! A failure before the fault is an error, since nothing was measured. A later failure is recorded in the
-//! result line, and the measurement continues.
+//! An error before the fault aborts the repetition, since nothing was measured. A later error is recorded in
+//! the repetition's `ResultLine`, and the measurement continues.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 /// The options that stay the same for a whole series of repetitions.
 #[derive(Debug, Clone)]
 pub(crate) struct Conditions {
-    /// The merge patch for the manifest.
+    /// The merge patch for the manifest of the cluster under test.
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice changes continuously.
     pub(crate) slice_changes: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Conditions {
     /// A fixed duration for every fault, regardless of its effect.
     pub(crate) lasts: Option<Duration>,
     pub(crate) then: Option<Fault>,
-    /// Whether clients run other workloads besides single rows.
+    /// Whether clients run other workloads besides writing single rows.
     pub(crate) more_clients: bool,
     pub(crate) under: Option<BackgroundLoad>,
     pub(crate) machine: Machine,
@@ -76,7 +76,7 @@ impl Conditions {
 #[derive(Debug, Clone, Copy)]
 struct FaultTimes {
     fault: u64,
-    /// When writes were seen to have resumed, or the fault had lasted long enough.
+    /// When waiting for the fault's effect ended: writes had resumed, or the fault had lasted long enough.
     over: u64,
     healed: u64,
 }
@@ -281,7 +281,7 @@ impl<S: System> InjectedFault<'_, S> {
         None
     }
 
-    /// Checks that the system reports the loss, and that it lost no more than it promises.
+    /// After acknowledged rows were lost, checks that the system reports a loss within its promised limit.
     async fn check_reported_loss(&self, line: &mut ResultLine) -> Result<()> {
         let loss = self.system.reported_loss(self.world, self.at).await.context("rows are lost")?;
         let Some(loss) = loss else {
@@ -324,7 +324,7 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        // Dirty pages need a longer timeout, because the primary writes them all before it switches over.
+        // Wait longer under `DirtyPages`: the primary writes all dirty pages before it switches over.
         let timeout = if self.conditions.under == Some(BackgroundLoad::DirtyPages) {
             HANG_LIMIT * 10
         } else {

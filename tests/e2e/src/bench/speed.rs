@@ -4,7 +4,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-/// The steps of one piece of work, which takes a core about ten milliseconds.
+/// Loop iterations in one timed piece of work. A piece takes about ten milliseconds.
 const STEPS: u64 = 1_000_000;
 /// How often the work is repeated. Using the median reduces the influence of other programs.
 const PIECES: usize = 9;

@@ -43,7 +43,7 @@ pub(crate) struct LeaderView {
 }
 
 impl LeaderView {
-    /// Whether record, label and route name one and the same leader, whose term is open.
+    /// Whether the record, the role labels and the route all point to one leader, and its term is open.
     pub(crate) fn agrees(&self) -> bool {
         let mut labelled = self.roles.iter().filter(|(_, role)| *role == labels::ROLE_MASTER);
         let only = labelled.next().map(|(name, _)| name).filter(|_| labelled.next().is_none());
@@ -65,7 +65,7 @@ pub(crate) trait System: Sized {
     /// The name in results and tables.
     const PEER: &'static str;
 
-    /// Creates a system with the parameters that the load `under` needs. Does not wait until it is ready.
+    /// Creates a system, configured for the background load in `under`. Does not wait until it is ready.
     async fn form(world: &E2eWorld, settings: &Value, under: Option<BackgroundLoad>) -> Result<Self>;
 
     async fn remove(self, world: &E2eWorld) -> Result<()>;

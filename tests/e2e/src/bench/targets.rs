@@ -3,8 +3,8 @@
 use super::line::{self, Series};
 use crate::faults::Fault;
 
-/// Limits for the percentiles, over all repetitions of a fault, of the longest time without an acknowledged
-/// write, in milliseconds.
+/// Limits for a fault's gap, the longest time without an acknowledged write, in milliseconds. The percentiles
+/// are taken over all repetitions of the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GapTarget {
     pub(crate) p50: u64,

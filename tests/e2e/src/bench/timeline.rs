@@ -26,7 +26,7 @@ pub(crate) const NOBODY: &str = "-";
 /// What the API server showed over time.
 #[derive(Debug, Default)]
 pub(crate) struct ViewHistory {
-    /// Each change of the view, with its time in microseconds since 1970. `None` means an unknown state.
+    /// Each change of leader, labels or route, with its time in microseconds since 1970. `None` if unknown.
     views: RefCell<Vec<(u64, Option<LeaderView>)>>,
 }
 
@@ -55,8 +55,8 @@ impl ViewHistory {
         self.views.borrow().iter().rev().find_map(|(_, view)| view.clone())
     }
 
-    /// Returns when a term after `term` was first seen open, which means that its leader may acknowledge
-    /// writes.
+    /// Returns the time of the first view in which a term later than `term` is open. The leader of an open
+    /// term may acknowledge writes.
     pub(crate) fn opened_after(&self, term: u64) -> Option<u64> {
         let views = self.views.borrow();
         let mut known = views.iter().filter_map(|(at, view)| Some((at, view.as_ref()?)));

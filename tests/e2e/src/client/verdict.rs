@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::world::show;
 
-/// When a gap is longer than this, the failures that the clients saw are printed with it.
+/// After a longer period without an acknowledged write, `gaps` also lists the clients' failures.
 const UNUSUAL_GAP_MS: u64 = 3800;
 
 /// A period without an acknowledged write.
@@ -24,7 +24,7 @@ pub(crate) struct Gap {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) writer: String,
-    /// If the writer's workload is single rows, its kind of connection: `fresh`, `kept` or `read`. Otherwise
+    /// The kind of connection (`fresh`, `kept` or `read`) if the workload is `rows`. For any other workload,
     /// the workload's name.
     pub(crate) mode: String,
     #[serde(default)]
@@ -34,7 +34,7 @@ pub(crate) struct Judgement {
     /// The number of refused attempts.
     pub(crate) error: u64,
     pub(crate) unknown: u64,
-    /// Acknowledged attempts that began within the requested time window.
+    /// Acknowledged attempts that began within the time window for which the summary was requested.
     pub(crate) ok_begun: u64,
     pub(crate) longest_gap: Gap,
     /// The number of answers by server.
@@ -52,8 +52,8 @@ pub(crate) struct Judgement {
     /// Rows that exist although they were refused or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
-    /// Appends to a list that are out of order: each stands before another append that was acknowledged
-    /// before it began.
+    /// Appends that are stored too early in their list: ahead of an append that was already acknowledged when
+    /// they began.
     #[serde(default)]
     reordered: u64,
     /// Appends whose position differs from the acknowledged one.
@@ -90,8 +90,8 @@ impl Judgement {
         self
     }
 
-    /// Describes all violations except lost rows. These checks also hold in asynchronous mode, which can lose
-    /// only the tail of the WAL.
+    /// Describes all violations except lost rows. These are violations in asynchronous mode too, because that
+    /// mode can lose only the tail of the WAL.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -142,7 +142,7 @@ pub(crate) struct Verdict {
 struct Members {
     /// Pairs of members that acted as primary on one timeline at once.
     at_once: Vec<String>,
-    /// Acknowledgements without a server or timeline.
+    /// Acknowledgements that cannot be checked, because they name no server or no timeline.
     #[serde(default)]
     unjudged: u64,
 }

@@ -131,7 +131,7 @@ pub(crate) enum Expected {
     NewEpoch,
 }
 
-/// One fault, or two in a row. The second hits the member that leads after the first has taken effect.
+/// One fault, or two in a row. Once the first fault has taken effect, the second hits whoever leads then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FaultSequence {
     pub(crate) first: Fault,
@@ -171,7 +171,7 @@ impl FaultSequence {
 }
 
 impl Fault {
-    /// Returns all faults. Those that must cause no failover come last, as [`Self::expected`] requires.
+    /// Returns all faults. [`Self::expected`] relies on their order: those without a failover come last.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied()
     }

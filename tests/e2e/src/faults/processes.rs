@@ -126,7 +126,7 @@ fn each_process(container_id: &str, act: &str) -> Result<String> {
     Ok(format!("for pid in $(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); do {act}; done"))
 }
 
-/// Returns the ID without its scheme. Only hexadecimal digits are allowed, because the ID goes into a script.
+/// Strips a prefix such as `containerd://`. Allows only hex digits, because the ID goes into a script.
 fn parse_container_id(id: &str) -> Result<&str> {
     let id = id.rsplit('/').next().unwrap_or_default();
     ensure!(
@@ -141,8 +141,8 @@ fn parse_container_id(id: &str) -> Result<&str> {
 /// status. Fails if fewer than `least` processes were killed.
 pub(crate) async fn kill_container(world: &E2eWorld, node: &str, id: &str, least: usize) -> Result<()> {
     let id = parse_container_id(id)?;
-    // The container's PID 1 need not be first in the list, because the PIDs are sorted as text. The script
-    // recognizes it by the last number in NSpid. Backends that exit in the meantime are ignored.
+    // `pids` has the node's PIDs, sorted as text, so the container's PID 1 need not come first. It is the
+    // process whose last number in NSpid is 1. Backends that exit in the meantime are ignored.
     let script = format!(
         "pids=$(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); first=; rest=; \
          for pid in $pids; do \

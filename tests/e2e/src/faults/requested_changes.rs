@@ -1,4 +1,4 @@
-//! Changes that a user requests. They are not faults, but let a second fault hit while the operator is busy.
+//! Changes that a user requests. They are not faults, but keep the operator busy while a real fault hits.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
@@ -29,7 +29,7 @@ pub(super) async fn add_member(world: &E2eWorld, victim: &Victim) -> Result<Requ
     requested_change(victim, Some(instances))
 }
 
-/// Toggles a parameter that restarts every PostgreSQL. When the value grows, standbys restart first (P19).
+/// Toggles `max_connections`, which restarts every PostgreSQL. If it grows, standbys restart first (P19).
 pub(super) async fn restart_all(world: &E2eWorld, victim: &Victim) -> Result<RequestedChange> {
     const PARAMETER: &str = "max_connections";
     let found = find(world, victim).await?;

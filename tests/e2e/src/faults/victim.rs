@@ -1,4 +1,4 @@
-//! Describes the member of Matriarch or Patroni that a fault hits: usually the primary, sometimes a standby.
+//! The member that a fault hits, usually the primary, in a cluster of Matriarch (this project) or Patroni.
 
 use anyhow::{Context, Result};
 use api::names::{self, paths};

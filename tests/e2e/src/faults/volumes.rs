@@ -32,7 +32,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Moves a standby to a disk with this much free space. The standby gets a new pod, which uses the disk.
+    /// Moves a standby's data to a disk with `free_mib` MiB free. A new pod then mounts that disk.
     pub(crate) async fn replace(
         world: &E2eWorld,
         cluster: &Cluster,

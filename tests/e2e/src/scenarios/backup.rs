@@ -90,7 +90,7 @@ async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
     Ok(last)
 }
 
-/// Starts a store, and a cluster that backs up to it, in a new namespace. Returns after the first backup.
+/// In a new namespace, starts an S3 store and a cluster that backs up to it. Returns after the first backup.
 async fn start_cluster(world: &E2eWorld, topic: &str, instances: usize) -> Result<Cluster> {
     let namespace = world.namespace(topic).await?;
     store::start(world, &namespace).await?;

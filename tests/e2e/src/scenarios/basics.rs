@@ -1,4 +1,4 @@
-//! A cluster forms, clients reach it, each member has its host name, and a standby returns with its data.
+//! A cluster forms, clients reach it, and a standby whose pod is deleted returns with its data.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Fails if `pg_hba.conf` lacks a user, `pgread` lists the primary, or a pod gets its label `role` too early.
+/// Fails if `pg_hba.conf` lacks a user, the read Service `pgread` leads to the primary, or a pod gets its
+/// label `role` too early.
 pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

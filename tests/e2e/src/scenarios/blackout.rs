@@ -1,7 +1,7 @@
 //! All nodes lose power at once and are booted one after another, in every order.
 //!
-//! Fails if an election does not wait for the member with the last acknowledged commits, or a member needs
-//! the operator, manual help or another member to start.
+//! Fails if an election does not wait for the member with the last acknowledged commits, or if a member
+//! cannot start without the operator, manual help or another member.
 
 use std::time::Duration;
 

@@ -40,7 +40,7 @@ pub(crate) async fn api_stopped(world: &E2eWorld) -> Result<()> {
     without_api(world, &cluster, API_OUTAGE).await
 }
 
-/// Stops the API server for this time: writes must go on, and no role may change.
+/// Stops the API server for the duration `away`: writes must go on, and no role may change.
 pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Duration) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = failover::start_bystander(world, cluster, &before).await?;
@@ -61,7 +61,7 @@ pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Durat
     client.finish(world, cluster).await
 }
 
-/// Fails if the pod template uses the operator's own image instead of the pinned agent image (K12).
+/// Fails if member pods take the agent from the operator's current image instead of the pinned one (K12).
 pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

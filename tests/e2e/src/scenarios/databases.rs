@@ -25,8 +25,8 @@ use crate::world::{E2eWorld, merge_patch};
 pub(super) const EXAMPLE: &str = "databases.yaml";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails if the operator lacks permissions on the resources, the Secret's login fails, or the role does not
-/// own its database. Also fails if a finalizer stays, or is removed before the role or database is dropped.
+/// Fails if the operator lacks permissions on the resources, or the role cannot log in with its Secret or
+/// does not own its database. Also fails if a finalizer stays, or is removed before the drop in PostgreSQL.
 pub(crate) async fn from_resources(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

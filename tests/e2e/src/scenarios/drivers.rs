@@ -17,7 +17,7 @@ use crate::cluster::FORM_TIMEOUT;
 use crate::world::E2eWorld;
 
 const POD: &str = "drivers";
-/// Timeout for all programs in both containers, one after another.
+/// Total time for the pod's two containers to run the test programs of all drivers, one after another.
 const PROGRAMS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The ways to connect that `tests/drivers/run.sh` supports.
@@ -38,7 +38,8 @@ const DRIVERS: [(&str, bool); 12] = [
     ("sqlx", true),
 ];
 
-/// Fails if a driver rejects a parameter in `uri`, or the certificate does not cover the Secret's host.
+/// Fails if a driver rejects a parameter of the Secret's URI, or the server's certificate does not cover the
+/// Secret's host.
 pub(crate) async fn connect(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

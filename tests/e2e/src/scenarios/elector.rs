@@ -1,8 +1,8 @@
 //! Tests the elector, a sidecar that elects one of an application's pods as the leader. The application asks
 //! its sidecar every 100 ms who leads.
 //!
-//! Fails if a leader that cannot renew its lease leads past its deadline (an isolated pod then leads beside
-//! its successor), a deleted leader does not release its lease, or the electors ignore their watch.
+//! Fails if a leader that cannot renew its lease keeps leading past `DEADLINE` (which allows two leaders), if
+//! a deleted leader does not release its lease, or if the electors ignore the watch events of the lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use crate::world::{E2eWorld, kib_to_mib, now};
 const TTL: Duration = Duration::from_secs(10);
 /// A leader must stop claiming to lead after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);
-/// Target for a new leader when the old one released its lease, as in a rolling update.
+/// Target time until there is a new leader after the old one released its lease, as in a rolling update.
 const RELEASE_TARGET: Duration = Duration::from_secs(1);
-/// Target for a new leader after the TTL has expired.
+/// Target time until there is a new leader after the TTL has expired.
 const EXPIRY_TARGET: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const API_OUTAGE: Duration = Duration::from_secs(60);
@@ -187,7 +187,7 @@ async fn apply_example(world: &E2eWorld, namespace: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until three pods name the same leader. The leader must be one of them, and must not be `gone`.
+/// Waits until three pods name the same leader. It must be one of them, and not the pod named in `gone`.
 async fn wait_for_leader(log: &ElectorLog, gone: Option<&str>) -> Result<String> {
     wait::until("three pods name one leader", TIMEOUT, async || {
         let pods = log.running_pod_names().await?;

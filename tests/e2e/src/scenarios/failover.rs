@@ -23,7 +23,7 @@ impl Fault {
     /// The longest gap in acknowledged writes that this fault should cause.
     fn target(self) -> Duration {
         match self {
-            // These gaps are longer: the standbys wait for a silent primary before they elect, and a stopped
+            // These gaps are longer: the standbys wait for a silent primary before they elect, and a frozen
             // postmaster has 3 s (`failover.fence`) to resume.
             Self::AgentFrozen | Self::PostmasterFrozen | Self::PodFrozen => Duration::from_secs(6),
             _ if self.affects_whole_node() => Duration::from_secs(6),
@@ -62,9 +62,9 @@ pub(crate) async fn run_fault_on(
 /// Kills the container of the current primary three times in a row, without waiting for the previous victim
 /// to recover. Then kills the last victim twice more, each time as soon as it is ready (K8).
 ///
-/// The kubelet's restart back-off is then 10 s and 20 s, and further exits would soon raise it to minutes. So
-/// the container must restart only when the scenario kills it. Fails if the supervisor exits with PostgreSQL,
-/// a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
+/// The kubelet delays these two restarts by 10 s and 20 s, and further exits would soon raise that to
+/// minutes. So the container must restart only when the scenario kills it. Fails if the supervisor exits when
+/// PostgreSQL does, a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
 pub(crate) async fn kill_container_repeatedly(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -94,7 +94,7 @@ pub(crate) async fn kill_container_repeatedly(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Waits until the member is ready and its container has restarted exactly this many times.
+/// Waits until the member is ready and its container has restarted exactly `times` times since `before`.
 async fn wait_for_restarts(
     world: &E2eWorld,
     cluster: &Cluster,
@@ -120,10 +120,10 @@ async fn wait_for_restarts(
     Ok(member)
 }
 
-/// Stops the postmaster of the primary for a second, which must change nothing, and then for good.
+/// Freezes the primary's postmaster (SIGSTOP) for a second, which must change nothing, and then for good.
 ///
-/// Fails if the agent relies on its open session, which still works while the postmaster is stopped, or if it
-/// treats a short pause as a failure.
+/// Fails if the agent judges health by its open SQL session, which still works while the postmaster is
+/// frozen, or if it treats a short pause as a failure.
 pub(crate) async fn postmaster_frozen(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -194,9 +194,9 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     Ok(())
 }
 
-/// Waits until a later epoch is open for writes, so that the next check cannot count writes from before the
-/// fault took effect. Prints how long that took. Any further gap in writes is due to the Service's routing or
-/// the clients.
+/// Waits until a later epoch is open for writes, so that the caller cannot mistake writes from before the
+/// fault took effect for recovery. Prints how long the wait took. Any further gap in writes is due to the
+/// Service's routing or the clients.
 pub(crate) async fn wait_for_next_epoch(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! A user forces a promotion with `allowDataLoss` after more nodes were lost than an election allows.
+//! A user forces a promotion with `allowDataLoss` after too many nodes were lost for an election.
 //!
 //! Fails if an election counts unreachable members, the request does not reach the members or is granted
 //! twice, the status forgets the loss, or the former primary needs manual help to rejoin.
@@ -24,10 +24,10 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// Timeout from the request to the promotion. If the leading operator was on a lost node, its Lease has to
-/// expire first.
+/// The longest time between the user's request and the promotion. If the active operator was on a lost node,
+/// its Lease has to expire first.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for the two nodes to start again.
+/// Timeout for the two lost nodes to start again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// Cuts the power of the nodes of the primary and of one standby, and promotes the last member by force.

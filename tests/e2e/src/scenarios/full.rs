@@ -1,6 +1,6 @@
 //! The primary's volume fills up, while the standbys still have space.
 //!
-//! The primary gets a small file system in place of its volume, which data and WAL share. A table that cannot
+//! The primary's volume is replaced by a small file system that holds both data and WAL. A table that cannot
 //! grow only causes an error for the client, but WAL that cannot grow stops PostgreSQL.
 
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::world::{E2eWorld, now};
 
 /// Free space on the disk before it is filled.
 const FREE_MIB: u32 = 64;
-/// Switches to the next WAL segment, so that space is needed soon and not only after 16 MiB of single rows.
+/// Switches to the next WAL segment. Otherwise WAL would need new space only after 16 MiB of small writes.
 const NEXT_SEGMENT: [&str; 5] =
     ["psql", "--username=postgres", "--no-psqlrc", "--command", "select pg_switch_wal()"];
 
-/// Makes a standby with a small disk the primary, and fills the disk.
+/// Gives a standby a small disk, makes it the primary, and fills the disk.
 pub(crate) async fn volume_full(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("full").await?;
     let cluster = Cluster::minimal(world, &namespace, &json!({})).await?;

@@ -150,7 +150,8 @@ fn priority(pod: &str, value: &Value) -> Value {
     json!({"spec": {"failover": {"priorities": {pod: value}}}})
 }
 
-/// Checks at every change that `pgwrite` points only to the address of a running pod with the same UID (K3).
+/// Deletes the pod of a single-member cluster, gracefully and then by force. Checks at every change that each
+/// endpoint of `pgwrite` has the address and UID of a running pod (K3).
 ///
 /// A pod that was deleted by force is an exception: its object is gone at once, but its processes may run for
 /// seconds. The address stays in `pgwrite` until the old agent, the new agent or the operator removes it.

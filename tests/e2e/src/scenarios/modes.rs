@@ -74,9 +74,9 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if the primary stops on lease expiry although all peers confirm it as leader, a failover happens
-/// before the lease expires, or lost commits are not reported. Also fails if a switchover loses data or waits
-/// for an electorate, which this mode does not have.
+/// Fails if the primary stops when its lease expires although all peers confirm it as leader, if a failover
+/// happens before the lease expires, or if lost commits are not reported. Also fails if a switchover loses
+/// data or waits for an electorate: asynchronous mode has none.
 pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let (text, longest) = gaps(&client.between(world, since, now()).await?);
     world.say(format!("gap: {text}"));
     faults::end_all(world).await?;
-    // The target is high because no failover begins until the old primary's lease (at least 15 s) expires.
+    // Allow 25 s, because no failover begins until the old primary's lease (at least 15 s) expires.
     report_duration(world, "longest gap", longest, Duration::from_secs(25), HANG_LIMIT)?;
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
@@ -154,8 +154,8 @@ pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
 }
 
 /// Fails if the agent uses a setting that only some major versions have, runs a tool of another major
-/// version, or rewinds before the new primary's first checkpoint, when `pg_rewind` of PostgreSQL 15 wrongly
-/// finds nothing to do (P22).
+/// version, or rewinds before the new primary's first checkpoint. Until that checkpoint, `pg_rewind` of
+/// PostgreSQL 15 wrongly finds nothing to do (P22).
 pub(crate) async fn majors(world: &E2eWorld) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;

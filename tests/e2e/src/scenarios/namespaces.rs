@@ -14,8 +14,8 @@ use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, report_duration};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Deletes a namespace with a cluster twice. First the operator watches all namespaces. Then it watches only
-/// that namespace, so the operator's Role is deleted with the namespace.
+/// Deletes a namespace that contains a cluster, in two rounds. In the first, the operator watches all
+/// namespaces. In the second, it watches only that one, so its Role is deleted with the namespace.
 pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     form_and_delete(world, &world.namespace("deleted").await?).await?;
     let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("deleted").await?);
@@ -34,7 +34,7 @@ async fn install_second(world: &E2eWorld) -> Result<()> {
 }
 
 async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
-    // The hook simulates a large database, which stops slowly.
+    // The `preStop` hook simulates a large database, which stops slowly.
     let slow = json!({"name": "postgres", "lifecycle": {"preStop": {"exec": {"command": ["sleep", "20"]}}}});
     let change =
         json!({"spec": {"deletionPolicy": "Delete", "podTemplate": {"spec": {"containers": [slow]}}}});
@@ -48,7 +48,7 @@ async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
     report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL_TIMEOUT)
 }
 
-/// Reports how long the last of 40 new clusters waits for its first status and for `SpecValid`.
+/// Creates 40 clusters, and times how soon all have the conditions `Ready` and `SpecValid`, true or not.
 pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     const CLUSTERS: usize = 40;
     let namespace = world.namespace("many").await?;

@@ -53,8 +53,8 @@ pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     after.ensure_same_leader(&before)?;
 
-    // A long pause in the client's writes is expected: the recreated Service has a new address, and the
-    // cluster's DNS server caches the old one for 30 s.
+    // A long gap in the client's writes is expected: the recreated write Service has a new address, and
+    // Kubernetes' DNS server caches the old one for 30 s.
     client.report_gap(world, "gap while all of them were deleted", since, Duration::from_secs(32)).await?;
     client.finish(world, &cluster).await?;
 

@@ -12,7 +12,7 @@ use crate::steps::{sql, sql_on};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// The number of rows that are written while the member is removed.
+/// The number of rows that are written while the removed member is away.
 const ROWS: &str = "100000";
 /// Switches WAL segments often enough that the next checkpoints remove the oldest ones.
 const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
@@ -21,7 +21,8 @@ const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
 /// Removes a member, and adds it again after the leader has removed the WAL that it needs. The member must be
 /// cloned, and must not be ready before it has the new rows.
 ///
-/// Fails if readiness only checks that PostgreSQL answers, or a standby keeps asking for removed WAL.
+/// Catches a readiness probe that only checks that PostgreSQL answers, and a standby that keeps asking for
+/// removed WAL.
 pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});

@@ -1,4 +1,5 @@
-//! Parameters change by a reload if possible, else by restarts in the order that standbys need.
+//! Tests that parameters change by a reload if possible, and otherwise by restarts in an order that never
+//! leaves a standby with a lower `max_connections` than the primary.
 
 use std::collections::BTreeMap;
 

@@ -100,7 +100,7 @@ impl fmt::Display for AuditedRequest {
     }
 }
 
-/// Counts the requests of these users in the audit log that ended in this interval.
+/// Counts the requests in the audit log that one of `users` made and that ended between `from` and `to`.
 fn requests(
     log: &Path,
     from: Timestamp,

@@ -1,7 +1,8 @@
 //! The Lease with the record is deleted: writes continue, and the record is restored.
 //!
-//! These scenarios fail if the restored record lacks a member, a new record replaces the old one, or the
-//! primary steps down. They also fail if members reject the Lease that the agent's `record` command prints.
+//! These scenarios fail if the restored record lacks a member, the record is initialised anew instead of
+//! restored, or the primary steps down. They also fail if members reject a Lease that a user has created from
+//! the output of the agent's `record` command.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ const DELETED_DURATION: Duration = Duration::from_secs(8);
 /// Writes must not be affected, so a longer pause in the client's writes is an error.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
-/// The operator restores the record from the copies of the members.
+/// The operator restores the record from the versions of it that the members keep.
 pub(crate) async fn deleted(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -36,7 +37,7 @@ pub(crate) async fn deleted(world: &E2eWorld) -> Result<()> {
     ensure_undisturbed(world, &cluster, client, &before, since).await
 }
 
-/// Without an operator a user restores the record as the manual describes.
+/// While the operator is down, a user restores the record as the manual describes.
 pub(crate) async fn restored_by_hand(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -58,7 +59,7 @@ pub(crate) async fn restored_by_hand(world: &E2eWorld) -> Result<()> {
     ensure_undisturbed(world, &cluster, client, &before, since).await
 }
 
-/// Creates the Lease from the newest copy that a member has.
+/// Creates the Lease from the newest version of the record that any member keeps.
 async fn restore(world: &E2eWorld, cluster: &Cluster, before: &ClusterSnapshot) -> Result<()> {
     let mut newest: Option<(Record, Lease)> = None;
     for member in &before.members {

@@ -17,7 +17,8 @@ use crate::scenarios::failover::start_bystander;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// Powers off a standby's node: the volume must stay. Then deletes the Node object: the member must move.
+/// Powers off a standby's node and checks that its claim is kept. Then deletes the Node and checks that the
+/// member moves to another node.
 pub(crate) async fn node_gone(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

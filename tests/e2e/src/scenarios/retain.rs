@@ -18,8 +18,8 @@ use crate::{judge, world::E2eWorld};
 /// claims hold data, or the first member is assumed to have the newest data.
 pub(crate) async fn adopted(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("retain").await?;
-    // Let the third member lead, so that the first one is not the last leader. The priority makes the third
-    // the likely successor, and `make_leader` checks that it really leads.
+    // Let the third member lead, so that the first one need not have the newest data. A failover priority
+    // makes the third the likely successor, and `make_leader` checks that it really leads.
     let third = names::pod("pg", 2);
     let change = json!({"spec": {"failover": {"priorities": {&third: 10}}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Tries to change an image, other labels and the record of another cluster, and to read Secrets.
+/// Tries to change an image, a label other than `role` and another cluster's record, and to read Secrets.
 pub(crate) async fn member_token(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

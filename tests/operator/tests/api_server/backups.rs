@@ -1,6 +1,6 @@
-//! Each backup that the leader reports gets a PostgresBackup, and a user's PostgresBackup requests a backup.
+//! Tests two sorts of PostgresBackup: one shows a backup that the leader reports, one is a user's request.
 //!
-//! Fails if the operator may not create PostgresBackups, or if the admission policy lets it request backups.
+//! Fails if the operator cannot create the first sort, or if the admission policy lets it create the second.
 
 use api::PostgresBackup;
 use api::backups::{BackupPhase, BackupRequest};

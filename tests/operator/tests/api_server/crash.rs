@@ -1,5 +1,5 @@
-//! The operator crashes after each of its writes in turn, without getting the response, and another operator
-//! continues. The final state must equal that of a run without a crash.
+//! Each run crashes the operator after a different one of its writes, before the response arrives, and lets
+//! another operator continue. The final state must equal that of a run without a crash.
 //!
 //! Fails if a decision depends on the operator's memory, a repeated write is refused, or the record is
 //! created after the first volume.
@@ -19,7 +19,8 @@ use crate::world::{self, OperatorWorld};
 /// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// Without `MATRIARCH_EVERY_STEP`, only one in this many writes is a crash point. The choice varies by run.
+/// Unless `MATRIARCH_EVERY_STEP` is set, a crash is tested after only one in this many writes. Which ones
+/// depends on the current minute.
 const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);

@@ -39,7 +39,7 @@ async fn wait_until_restored(
 ) {
     wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
-        // A test that raises `replicas` creates this claim, and a removed member's claim is always retained.
+        // Ignore the claim that is left after a test raised `replicas`: removed members keep their claims.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
         let differs = difference(before, &now);
         if differs.is_empty() { Ok(()) } else { Err(differs) }
@@ -139,8 +139,8 @@ async fn a_selector_on_the_write_or_read_service_is_removed() {
     for service in [names::write_service("pg"), names::read_service("pg")] {
         let selector = json!({"spec": {"selector": {"matriarch.dev/cluster": "pg"}}});
         world.merge(&world::SERVICE, &service, &selector).await;
-        // Kubernetes creates its own slice for the selector, and the operator must delete that slice. It may
-        // be gone before this check.
+        // Kubernetes creates an EndpointSlice for the selector, and the operator must delete it. The test
+        // does not wait for that slice to appear, because it may already be deleted.
         wait_until_restored(&world, &operator, &before, &format!("{service} got a selector")).await;
         let only_our_slice = async || {
             let slices = world.dynamic(&world::SLICE);

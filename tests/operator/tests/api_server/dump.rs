@@ -46,7 +46,7 @@ pub(crate) async fn dump(world: &OperatorWorld) -> Dump {
     let mut normalized = Dump::new();
     for (key, object) in objects {
         let mut object = normalize(&placeholders, object);
-        // Sort again: endpoints are ordered by their addresses, which are random.
+        // Endpoints are ordered by their random addresses, so sort them again now that those are replaced.
         if let Some(endpoints) = object["endpoints"].as_array_mut() {
             endpoints.sort_by_key(ToString::to_string);
         }

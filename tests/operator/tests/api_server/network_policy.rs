@@ -1,5 +1,5 @@
-//! The operator keeps a NetworkPolicy for the members if it is enabled, unless the user has a policy for
-//! them.
+//! The operator maintains a NetworkPolicy for the members, unless the spec disables it or the user has a
+//! policy for them.
 //!
 //! Fails if the operator's policy stays after `enabled: false`, if it opens a port that the user's policy
 //! closes, or if the operator watches only its own policies.

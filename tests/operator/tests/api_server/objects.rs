@@ -29,7 +29,7 @@ fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
             .contains(&name.to_owned())
 }
 
-/// Asserts that the cluster owns every object with its label, except the retained ones, which have no owner.
+/// Asserts that the cluster owns every object with its label, except those of `is_kept`, which have no owner.
 async fn assert_owners(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     for kind in world::KINDS {
@@ -83,7 +83,7 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
     (write, spec.read.name.clone().unwrap_or_else(|| names::read_service(&name)))
 }
 
-/// The write and read Services have no selector, and their EndpointSlices have the same port name (K1, K2).
+/// The write and read Services have no selector, and each has the port name of its EndpointSlice (K1, K2).
 async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &str) {
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
@@ -265,8 +265,8 @@ async fn every_example_has_its_objects() {
     }
 }
 
-/// Argo CD tracks objects by the label `app.kubernetes.io/instance`. An Argo CD application often has the
-/// same name as its database, so Argo CD would take the database's objects for its own and prune them.
+/// Argo CD assigns objects to an application by the label `app.kubernetes.io/instance`, which we set to the
+/// cluster's name. An application often has the same name, so Argo CD would prune the cluster's objects.
 ///
 /// Fails if a claim, a Secret with a password or the record's Lease lacks the annotations against pruning.
 #[tokio::test]

@@ -114,7 +114,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext>
     })
 }
 
-/// Returns a client with the operator's rights, recorded by `traffic`, for tests that call `reconcile`.
+/// For tests that call `reconcile`: a client with the operator's rights, whose requests `traffic` records.
 pub(crate) async fn recorded_calls(traffic: &Traffic) -> Calls {
     let config = for_calls(operator_config().await, CALL_TIMEOUT);
     Calls::new(ClientBuilder::try_from(config).unwrap().with_layer(traffic).build(), CALL_TIMEOUT)

@@ -24,8 +24,8 @@ async fn a_paused_cluster_is_left_alone() {
     world.delete(&world::POD, "pg-2").await;
     tokio::time::sleep(Duration::from_secs(7)).await;
     let writes: Vec<String> = operator.traffic.since(since);
-    // The operator still writes the settings, to tell the members of the pause. It also empties a slice whose
-    // pod is gone (K3).
+    // The operator still writes the settings, to tell the members of the pause. It also empties an
+    // EndpointSlice whose pod is gone (K3).
     let allowed = [
         "PATCH postgresclusters/pg/status",
         "PUT endpointslices/pg-pgread-ipv4",

@@ -275,7 +275,7 @@ async fn a_cluster_in_kube_system_is_refused() {
     drop(operator);
 }
 
-/// Roles and databases have a controller of their own, which no other test here runs.
+/// Checks the policies against the controller for roles and databases, which no other test here runs.
 #[tokio::test]
 async fn roles_and_databases_are_passed_on() {
     let (world, _operator) = cluster_without_agents("databases").await;

@@ -1,7 +1,7 @@
-//! The operator restores a deleted record once every member has reported its copy (§2).
+//! The operator restores a deleted record once every member has reported the last record that it saw (§2).
 //!
 //! The test simulates members with listeners on loopback, at the pods' addresses and with the cluster's
-//! certificates. Fails if the record is restored before all have answered, or differs from the newest copy.
+//! certificates. Fails if the record is restored before all have answered, or is not the newest one reported.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

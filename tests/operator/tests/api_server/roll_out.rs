@@ -2,7 +2,8 @@
 //! operator with newer defaults takes over, a cluster keeps the defaults that it has. Only the PostgreSQL
 //! image is updated, when the maintenance windows allow it (K24).
 //!
-//! Fails if a halted roll-out keeps its template, or a newer operator alone changes major version or agent.
+//! Fails if a halted roll-out keeps the bad template, or if merely upgrading the operator changes a cluster's
+//! major version or agent image.
 
 use std::time::Duration;
 
@@ -192,7 +193,8 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     .await;
 }
 
-/// Fails if the image stays pinned, or the operator ignores the window or does not requeue for its opening.
+/// Fails if the old image stays pinned, or the operator ignores the maintenance window or does not reconcile
+/// when it opens.
 #[tokio::test]
 async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";

@@ -1,8 +1,8 @@
 //! The operator empties an EndpointSlice whose pod is gone or has another address. It writes only if the
 //! slice is unchanged since it was read, and touches no other slice (K3).
 //!
-//! Fails if the operator replaces a slice without its `resourceVersion`, identifies a pod by name, empties a
-//! correct slice, or does not pause during an election.
+//! These tests fail if the operator replaces a slice without its `resourceVersion`, identifies a pod by name
+//! instead of UID, empties a correct slice, or does not delay its writes while the members elect a leader.
 
 use std::time::{Duration, Instant};
 
@@ -96,7 +96,7 @@ async fn k3_a_refused_cluster_s_stale_slice_is_emptied_too() {
 async fn k3_a_slice_that_is_right_is_left_alone() {
     let (world, operator) = routed_cluster("right", 2).await;
     let before = world.get(&world::SLICE, "pg-pgwrite-ipv4").await.unwrap();
-    // The agents decide the route; the readiness of a pod does not.
+    // The agents decide which pod is in the slice; the pod's readiness does not.
     let not_ready = json!({"conditions": [{"type": "Ready", "status": "False"}]});
     world.merge_status(&world::POD, "pg-0", &not_ready).await.unwrap();
     world.wait_for_condition("pg", "Ready", "False", &["does not accept writes yet"]).await;

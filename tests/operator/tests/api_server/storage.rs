@@ -1,8 +1,8 @@
 //! To grow volumes, the operator patches the claims and recreates the StatefulSet without stopping its pods.
 //! It reports a storage class that does not allow expansion (K13).
 //!
-//! Fails if the pods are deleted with the StatefulSet, the claim template keeps its size, or a refusal of the
-//! API server is only logged.
+//! These tests fail if the pods are deleted with the StatefulSet, the claim template keeps its size, or a
+//! refusal by the API server is only logged.
 
 use std::time::Duration;
 

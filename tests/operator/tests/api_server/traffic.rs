@@ -48,7 +48,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// The operator crashes after `writes` writes: the last one takes effect, but its response is lost.
+    /// With `Some(n)`, the operator crashes at its nth write, which takes effect but gets no response.
     pub(crate) fn new(writes: Option<usize>) -> Self {
         let state = TrafficState { left: writes, ..TrafficState::default() };
         Self { state: Arc::new(Mutex::new(state)), crashed: watch::channel(writes == Some(0)).0 }

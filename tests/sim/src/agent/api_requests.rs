@@ -147,7 +147,7 @@ impl World {
             Response::State { record, version, route } => {
                 agent.hidden = None;
                 agent.route = Some(route);
-                // This read settles a swap of unknown outcome: it took effect if the record has its content.
+                // Settle a swap of unknown outcome: it took effect if the record read is the one it sent.
                 let resolved = agent.pending.as_ref().is_some_and(|pending| pending.id == Pending::UNKNOWN);
                 if resolved && let Some(pending) = agent.pending.take() {
                     let ours = *pending.swap.record == record && pending.swap.expect != name;
@@ -167,7 +167,7 @@ impl World {
                 }
             }
             Response::Conflict { record, version } => {
-                // The conflict may come from this agent's own earlier write. The next read will show (§2).
+                // The agent's own earlier write may be the cause, so the next read settles the outcome (§2).
                 agent.lose_outcome_of(id);
                 self.learn_record(m, life, &record, version, sent);
             }

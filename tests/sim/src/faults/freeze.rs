@@ -36,8 +36,8 @@ impl World {
         self.later(long, Event::Thaw { m, pod, clock });
     }
 
-    /// Resumes a paused virtual machine with the clock value at which it stopped. A pod that has started
-    /// since is left alone, because its clock must never go back.
+    /// Ends a freeze. For a paused virtual machine, sets the clock to `clock`, the value at which it stopped.
+    /// Does nothing if `pod` has been replaced meanwhile, because the new pod's clock must never go back.
     pub(crate) fn thaw(&mut self, m: usize, pod: Boot, clock: Option<Instant>) {
         let now = self.now;
         let Some(member) = self.members.get_mut(m) else { return };

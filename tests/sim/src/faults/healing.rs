@@ -26,8 +26,8 @@ pub enum Heal {
     Record,
     /// The operator's deadline for restoring a lost record has passed, so a human restores it if needed.
     RecordIsBack,
-    /// A human checks whether the leader's life that the record names has ended, and if so marks it as
-    /// stopped in the record.
+    /// The record names one life of the leader. A human checks whether that life has ended, and if so marks
+    /// it as stopped in the record.
     Attest,
     /// The operator is back to a single process of the current version.
     Operators,
@@ -87,7 +87,7 @@ impl World {
                 let Some(pod) = member.pod.as_ref().filter(|pod| pod.boot.0 == boot) else { return };
                 let down = matches!(pod.state, PostgresState::Down);
                 let over = now.saturating_sub(pod.beat) > 30 * SECOND;
-                // The kubelet ends the pod when PID 1 ends, which is some time after PostgreSQL did.
+                // The kubelet ends the pod when PID 1 exits, here a random time after PostgreSQL stops.
                 if (down && self.dice.permille(150)) || over {
                     if !self.loses_claim(m) {
                         self.restart_pod(m, false);

@@ -14,8 +14,8 @@ impl World {
         self.lose_record(why);
     }
 
-    /// Makes the record unreadable until it is restored. A human restores a tampered record. A deleted one is
-    /// usually restored by the operator, from the members' copies.
+    /// Makes the record unreadable until it is restored. A tampered record is restored by a human, a deleted
+    /// one usually by the operator, from the records that the members have stored.
     pub(crate) fn lose_record(&mut self, why: Hidden) {
         if self.api.record.leader.is_none() {
             return;
@@ -103,7 +103,7 @@ impl World {
         self.publish_settings();
     }
 
-    /// Restores an older record from a backup, until a human restores the newest one.
+    /// Replaces the record with an older one from a backup. Later, a human puts the newest one back.
     pub(super) fn restore_backup(&mut self) {
         let now = &self.api.record;
         let same_epoch = self.dice.permille(500);

@@ -1,5 +1,5 @@
-//! Simulates a hanging supervisor (PID 1), which neither restarts its agent nor kills a PostgreSQL whose
-//! agent is silent.
+//! Simulates a hanging supervisor (PID 1). While it hangs, it does not restart a dead agent, and does not
+//! kill PostgreSQL when the agent falls silent.
 //!
 //! The kubelet is then the last layer that can stop a primary. Its liveness probe asks PID 1 itself, and
 //! after about six seconds without an answer it restarts the container with all its processes (§5, I15).

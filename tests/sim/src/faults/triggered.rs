@@ -1,10 +1,10 @@
 //! Faults that wait for a rare event, such as a step of a promotion or a swap that has just taken effect.
 //!
-//! Such a window lasts milliseconds. A random fault hits it in one seed of a thousand, but a triggered fault
-//! hits it in most seeds. A triggered fault does only what could also happen by chance: a crash, a cut
-//! connection, or a lost or late response. Some safety rules matter only in such windows; `mutation.rs` lists
-//! them. A "win" is the swap by which an elected member becomes the leader. The "lease" is the time for which
-//! a leader in asynchronous mode may serve after it has renewed the record.
+//! Such an event opens a window of milliseconds. A random fault hits it in one seed of a thousand, a
+//! triggered fault in most seeds. A triggered fault does only what could also happen by chance: a crash, a
+//! cut connection, or a lost or late response. `mutation.rs` lists the safety rules that matter only in such
+//! windows. A "win" is the swap by which an elected member becomes the leader. The "lease" is the time for
+//! which a leader in asynchronous mode may serve after it has renewed the record.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -40,9 +40,9 @@ pub(crate) enum Moment {
     Joined,
     /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
-    /// The old electorates were removed before the leader had the widened record on disk.
+    /// The old electorates were removed from the record before the leader had saved the new one to its disk.
     Narrowed,
-    /// An electorate was widened, and only its leader will learn of it.
+    /// An electorate was widened. Only the leader will learn of it, and will be slow to save it to disk.
     Unkept,
     /// A deleted record was restored, and the only two members with the latest commits will lose power.
     Restored(usize, usize),
@@ -60,7 +60,7 @@ pub(crate) struct Trigger {
 pub enum FollowUp {
     /// The agent is killed, and cannot reach the API server when it starts again.
     Agent(usize),
-    /// The API server answers again, and this member's agent asks it at once.
+    /// The API server answers again, and this member's agent reads the record at once.
     ApiBack(usize),
     /// The agent is killed, sometimes with PostgreSQL. The new agent reads the record once and is cut off.
     Forgets(usize),
@@ -133,8 +133,8 @@ impl World {
         }
     }
 
-    /// Hides the renewals of the lease from one standby. Once that standby has sealed itself, the leader is
-    /// cut off instead.
+    /// Hides the lease renewals from one standby by cutting it off from the leader and the API server. Once
+    /// it has sealed itself, `on_seal` gives it the API server back and cuts off the leader.
     pub(super) fn hide_lease_from_standby(&mut self) {
         let blind = self.any_member();
         let Some(leader) = self.leader().filter(|leader| *leader != blind) else { return };
@@ -147,7 +147,7 @@ impl World {
         self.net.cut_both(blind, leader);
     }
 
-    /// A leader's agent dies before its disk has written the newest record.
+    /// Kills the leader's agent after an electorate change, before it has saved the newest record to disk.
     pub(super) fn interrupt_electorate_change(&mut self) {
         let times = self.dice.between(1, 3);
         self.arm_trigger(Moment::Widened, times);
@@ -162,8 +162,8 @@ impl World {
         }
     }
 
-    /// Keeps a member down until no electorate names it, and then freezes the operator's view. The member
-    /// rejoins and then loses its node.
+    /// Keeps a member down until no electorate names it, and then stops updates to the operator's view of the
+    /// cluster. The member rejoins an electorate and then loses its node.
     pub(super) fn lose_joined_member(&mut self, m: usize) {
         if self.member_count() < 3 || self.leader() == Some(m) {
             return;
@@ -258,8 +258,8 @@ impl World {
         self.restore_dice(Moment::Step);
     }
 
-    /// Cuts this member off from its peers and the API server, after `from` nanoseconds and for at most
-    /// `most` milliseconds.
+    /// Cuts this member off from its peers and the API server. The cut starts in `from` nanoseconds and lasts
+    /// at most `most` milliseconds.
     fn cut_off(&mut self, m: usize, from: u64, most: u64) {
         let until = from + self.dice.millis(1_500, most);
         self.later(from, Event::Cut { m });
@@ -289,7 +289,7 @@ impl World {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // The agent waits two seconds for the response, and then reads the record.
+            // Answer again at about two seconds, when the agent stops waiting and reads the record.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);
@@ -435,8 +435,8 @@ impl World {
                 self.wake_agent(m);
             }
             FollowUp::Forgets(m) => {
-                // The agent restarts before PID 1 would kill PostgreSQL. Sometimes the fault kills
-                // PostgreSQL, too.
+                // The agent restarts before the supervisor would kill PostgreSQL for lack of an agent. In
+                // half of the cases, the fault itself kills PostgreSQL.
                 let (delay, gone) = (self.dice.millis(1_000, 1_900), self.dice.permille(500));
                 self.forgetful = Some(m);
                 self.kill_agent_for(m, delay);
@@ -497,8 +497,9 @@ impl World {
         answered
     }
 
-    /// Called when this member has sealed itself. If it is still waiting for the response to its win, the API
-    /// server goes down until the member gives up, so that no other member wins first.
+    /// Called when this member has sealed itself. If lease renewals were hidden from it, the leader is cut
+    /// off now. If it still awaits the response to its win, the API server goes down until the member stops
+    /// waiting, so that no other member wins first.
     pub(crate) fn on_seal(&mut self, m: usize) {
         if self.blind == Some(m) && !self.calm {
             self.blind = None;

@@ -29,8 +29,8 @@ impl World {
         self.later(shrunk, Event::PodStart { m });
     }
 
-    /// Called when `joined` was added to the electorate. Hides that record from the other members, and makes
-    /// the leader store it late.
+    /// Called when a new record adds `joined` to the electorate. Cuts all members but the leader off from the
+    /// API server, so that they cannot read this record, and makes the leader store it late.
     pub(super) fn delay_keeping(&mut self, leader: usize, joined: usize) {
         self.say(|| format!("FAULT pg-{leader}: what it keeps of the record is written late"));
         let agent = self.pod_mut(leader).and_then(|pod| pod.agent.as_mut());

@@ -53,8 +53,8 @@ impl World {
         self.later(until, Event::Heal(Heal::SynchronousCommit));
     }
 
-    /// Steps the wall clock of a member's node. No deadline may depend on that clock (§5), so the member sees
-    /// the step only if the rule `boottime` is switched off.
+    /// Sets the wall clock of a member's node forward or back. No deadline may depend on that clock (§5), so
+    /// the member sees the jump only if the rule `boottime` is switched off.
     pub(super) fn step_wall_clock(&mut self, m: usize) {
         let by = self.dice.millis(500, 60_000);
         let back = self.dice.permille(500);
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    /// A node and its Node object are gone. Sometimes it comes back before the operator gives up the volume.
+    /// Removes a node and its Node object. The node may return before the operator gives up the volume.
     pub(super) fn lose_node(&mut self, m: usize) {
         let (until, now) = (self.dice.millis(10_000, 45_000), self.now);
         self.say(|| format!("FAULT pg-{m}: its node is gone"));

@@ -1,9 +1,9 @@
 //! A fault in which two members start on each other's volumes, because their claims were mixed up.
 //!
-//! A member's identity is the pair of its pod's name and its volume's incarnation, so the record names
-//! neither of the two new pairs. The seals of the new pairs therefore count for no electorate, and no commit
-//! depends on them (§2). Nothing may be lost, and the cluster must recover once the leader has added the two
-//! members again or the volumes are swapped back.
+//! The record identifies a member by a pair: pod name and volume incarnation. The mix-up creates two new
+//! pairs that are not in the record, so their seals count for no electorate and no commit depends on them
+//! (§2). No data may be lost, and the cluster must recover once the leader has added the new pairs to the
+//! record or the volumes are swapped back.
 
 use ha::MemberId;
 
@@ -47,8 +47,8 @@ impl World {
             return;
         }
         self.mixed_up = None;
-        // If the record names both an old and a new pair, an election would need both. That takes more manual
-        // work than is modeled, so the cluster may stay without a leader.
+        // If the record names both an old and a new pair, an election would need both. That repair takes more
+        // manual work than is modeled, so the run is allowed to end without a leader.
         self.lost_leader |= before && anew;
         if before {
             self.swap_volumes(one, other);

@@ -1,4 +1,4 @@
-//! Checks how much an asynchronous failover lost, by comparing the logs (§1.2).
+//! Checks how much an asynchronous failover lost, by comparing the members' logs, their WAL (§1.2).
 //!
 //! The winner of an election is at most `maxLag` behind the WAL position that the old leader last stored in
 //! the record (A2). A switchover loses nothing while a member with the complete log may still win (A3).
@@ -17,8 +17,8 @@ pub(crate) fn max_lag(seed: u64) -> u64 {
 /// How many WAL records the leader may write between two of its heartbeats.
 const RECORDS_PER_HEARTBEAT: u64 = 20;
 /// A member that wins this soon after a switchover was announced must have the complete log. One with an
-/// incomplete log waits ten seconds from when it learns of the switchover. The window is shorter, because
-/// that member's clock may run fast.
+/// incomplete log waits ten seconds from when it learns of the switchover. This window is less than ten
+/// seconds, because that member's clock may run fast.
 const LOSSLESS_WINDOW: u64 = 8 * SECOND;
 
 impl World {
@@ -26,7 +26,7 @@ impl World {
         self.oracle.planned_at = handover.map(|_| self.now);
     }
 
-    /// Whether every surviving member's log lacks more than `maxLag`, so that no member may win.
+    /// Whether every surviving member is more than `maxLag` behind the old leader, so that none may win.
     pub(crate) fn lost_too_much(&self) -> bool {
         let Some((_, written)) = self.api.record.lease_millis.zip(self.api.record.written) else {
             return false;
@@ -45,8 +45,8 @@ impl World {
             return;
         };
         let Some(winner) = self.data(m) else { return };
-        // Find the old leader by incarnation, because its volume may belong to another member by now. If two
-        // processes run on that volume, take the one whose log shares the most with the winner's.
+        // Find the old leader by incarnation, because its volume may belong to another member by now. If a
+        // zombie (an old server) has that incarnation too, take the log that shares most with the winner's.
         let same = self.members.iter().filter(|member| member.promise.incarnation == leader.incarnation);
         let logs = same.filter_map(|member| Some(&member.data.as_ref()?.wal));
         let Some((held, all)) = logs.map(|log| (winner.wal.common(log), log.flushed)).max() else { return };

@@ -1,9 +1,9 @@
 //! Checks that a primary stops itself when nobody can confirm that it still leads (I14).
 //!
 //! The check uses the state of the network and the promises, not what the primary heard. A primary has
-//! authority while the API server can answer it, or while as many unsealed members as a commit needs can. The
-//! members need not answer at the same moment, because a member that is unsealed now was also unsealed
-//! earlier. The primary may continue without authority for the duration `settings.fence`, by its own clock.
+//! authority while the API server can confirm it, or as many unsealed peers as a commit needs. The peers need
+//! not be reachable at the same moment, because a peer that is unsealed now was also unsealed earlier.
+//! Without authority, the primary may continue for the duration `settings.fence`, by its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub(super) struct Confirmed {
     lives: (u64, u64),
     /// The last time that the primary needed no confirmation, or the API server or peers could give one.
     at: u64,
-    /// The last time that each other volume could confirm it.
+    /// For each peer's volume, the last time that it could confirm the primary.
     by: BTreeMap<Incarnation, u64>,
 }
 
@@ -60,7 +60,7 @@ impl World {
                         at.sort_unstable_by(|one, other| other.cmp(one));
                         at.get((*acks as usize).checked_sub(1)?).copied()
                     });
-                    // Never move the time back: a confirmation proves that nobody else led before it.
+                    // Never move `known.at` back: a confirmation proves that nobody else led until then.
                     known.at = newest.max().unwrap_or_default().max(known.at);
                     if now - known.at > most {
                         self.report_violation(format!(
@@ -73,15 +73,14 @@ impl World {
         }
     }
 
-    /// This primary's epoch, and the electorates that could confirm it according to its
-    /// `synchronous_standby_names` and its record. `None` if the check does not apply: the API server is
-    /// reachable, the primary needs no confirmation or uses a lease (asynchronous mode), or the member is
-    /// frozen or its agent busy.
+    /// This primary's epoch, and the electorates that could confirm it, from its `synchronous_standby_names`
+    /// and its record. `None` if the check does not apply: the API server is reachable, commits need no
+    /// standby, the primary uses a lease (asynchronous mode), the member is frozen, or its agent is busy.
     fn electorates_of(&self, m: usize) -> Option<(Epoch, Confirming)> {
         let member = self.members.get(m)?;
         let agent = member.agent()?;
         let (primary, known) = (member.primary()?, agent.known.as_ref()?);
-        // If an older record was restored, the agent uses the newer one in its promise.
+        // If a user restored an old record, the agent uses the newer one that it keeps in its promise.
         let kept = member.promise.last_record.as_ref().filter(|kept| known.record.is_older_than(kept));
         let record = kept.unwrap_or(&known.record);
         let stands = member.agent_frozen.max(member.pg_frozen) > self.now || agent.busy.is_some();
@@ -102,7 +101,7 @@ impl World {
         electorates.iter().all(|(_, acks)| *acks > 0).then_some((record.epoch, electorates))
     }
 
-    /// The volumes that can answer a primary of this epoch and are not sealed above it.
+    /// The volumes of the peers that can answer the primary `m` and are not sealed against its `epoch`.
     fn answering(&self, m: usize, epoch: Epoch) -> Vec<Incarnation> {
         let answers = |(other, member): &(usize, &Member)| {
             !member.zombie

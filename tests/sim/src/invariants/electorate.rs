@@ -26,8 +26,8 @@ impl World {
         })
     }
 
-    /// How many of these members have flushed this WAL record. A member whose volume was lost since then
-    /// cannot be checked, so it counts.
+    /// How many of `members` have flushed the WAL record `rec` at position `at`. A member whose volume has
+    /// been lost cannot be checked, so it counts as having flushed it.
     pub(super) fn holders(&self, members: &BTreeSet<Incarnation>, at: usize, rec: SimWalRecord) -> usize {
         let has = |member: &Member| {
             member.data.as_ref().is_some_and(|data| data.wal.flushed >= at && data.wal.at(at) == Some(rec))
@@ -62,8 +62,8 @@ impl World {
         }
     }
 
-    /// After the old electorates were removed, checks that the remaining one has flushed the first WAL record
-    /// of the epoch and everything that clients rely on (I8).
+    /// Checks a swap that removes the old electorates: `acks` standbys of the remaining one must have flushed
+    /// the first WAL record of the epoch and everything that clients rely on (I8).
     fn judge_narrowing(&mut self, m: usize, purpose: Purpose, old: &Record, new: &Record) {
         let Some(newest) = new.current_electorate() else { return };
         if new.electorates.len() != 1 || old.current_electorate() != Some(newest) {
@@ -92,10 +92,10 @@ impl World {
     }
 
     /// Checks that the leader's epoch is committed before a rewind, because a rewind that fails half-way
-    /// destroys a copy (I12). Under `WhenShort::Block`, committing the epoch may need acknowledgements from
-    /// the diverged members, so they may rewind once the epoch has stayed uncommitted for `shrink_after`.
-    /// They should then rewind one at a time, but only the tests in `ha` check that: in a simulation, two
-    /// members that do not hear each other may begin together.
+    /// destroys a copy (I12). Exception: under `WhenShort::Block`, committing the epoch may need
+    /// acknowledgements from members that must rewind first, so they may once it has stayed uncommitted for
+    /// `shrink_after`. They should rewind one at a time, but only the tests in `ha` check that: in a
+    /// simulation, two members that cannot reach each other may begin together.
     pub(crate) fn judge_rewinds(&mut self, m: usize, from: &Upstream) {
         let (began, committed) = self.oracle.terms.get(&from.epoch).copied().unwrap_or((self.now, false));
         if committed {
@@ -103,7 +103,7 @@ impl World {
         }
         let blocks = self.members.iter().any(|member| member.settings.when_short == WhenShort::Block);
         let patience = u64::try_from(self.settings.shrink_after.as_nanos()).unwrap_or(u64::MAX);
-        // Allow for a clock that runs 10 % fast.
+        // Require only 80 % of `shrink_after`, because the member's clock may run 10 % fast.
         let stuck = self.now.saturating_sub(began) > patience / 10 * 8;
         if !(blocks && stuck) {
             self.report_violation(format!(

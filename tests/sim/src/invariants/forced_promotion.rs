@@ -1,5 +1,5 @@
 //! Checks forced promotions, in which a human makes a member the leader and accepts a loss of data. Also
-//! tracks the commits that they lose (F1).
+//! tracks the commits that these promotions lose (F1).
 
 use ha::{Forced, Record};
 
@@ -26,8 +26,8 @@ impl World {
         self.is_forced_out(m) && self.members.get(m).and_then(known) < self.oracle.forced
     }
 
-    /// Checks that a forced promotion happens only once, and only for the member and epoch in the request
-    /// (F1). WAL records that this member lacks are given up, and all others must still survive.
+    /// Checks that a forced promotion was requested for this member and epoch, and that no request is used
+    /// twice (F1). WAL records that member `m` lacks count as accepted loss. All others must still survive.
     pub(super) fn judge_forced_win(&mut self, m: usize, old: &Record, new: &Record) {
         let Some(member) = self.members.get(m) else { return };
         let asked = (member.name.clone(), old.epoch);

@@ -1,6 +1,6 @@
-//! Checks that a primary serves clients only after its commits wait for the standbys in the record, and after
-//! enough of them hold the first WAL record of its epoch. Otherwise a failover could lose acknowledged
-//! commits (I7, I13).
+//! Checks that a primary serves clients only once it makes commits wait for an electorate in the record, and
+//! enough of these standbys hold the first WAL record of its epoch. Otherwise a failover could lose
+//! acknowledged commits (I7, I13).
 //!
 //! The checks run when a leader sets `synchronous_standby_names` and when it opens its gate. They read the
 //! state of PostgreSQL and the disks, because the agent's own view may be wrong.
@@ -49,7 +49,7 @@ impl World {
             let members = one.members.iter().map(|id| id.incarnation).collect();
             self.holders(&members, primary.first, first) >= one.acks as usize
         });
-        // While the names change, some processes use the old ones and some the new ones.
+        // During a change of `synchronous_standby_names`, some processes use the old value and some the new.
         let used = [Some(&primary.names), primary.next_names.as_ref()];
         let unknown = used.into_iter().flatten().find(|names| !self.is_recorded(names));
         let wrong = if let Some(names) = unknown {

@@ -43,7 +43,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// A client writes to a random primary whose gate is open, even if it is cut off.
+    /// A client writes to a random primary whose gate is open, even one that is cut off.
     pub(crate) fn client_write(&mut self) {
         let next = self.dice.millis(5, 60);
         self.later(next, Event::ClientWrite);

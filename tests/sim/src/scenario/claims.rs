@@ -1,4 +1,4 @@
-//! The conditions that a scenario, a script for the simulated cluster, waits for or checks.
+//! The conditions that a scenario waits for or checks. A scenario is a script for the simulated cluster.
 //!
 //! A failed condition is an error even when the scenarios' expected output is regenerated, so that no
 //! scenario silently stops testing what it was written for. An unknown condition is an error, too: if it
@@ -94,17 +94,17 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         }
         // The recorded leader has every acknowledged commit, in a valid order.
         ["kept"] => world.client_violation().is_none(),
-        // The first member's log is a proper prefix of the other's.
+        // The WAL of `name` is a proper prefix of the WAL of `other`.
         ["behind", name, other] => {
             let (ends, others, common) = logs(world, name, other)?;
             common == ends && ends < others
         }
-        // The first member's log holds WAL that the other's lacks.
+        // `name` has WAL that `other` lacks.
         ["ahead", name, other] => {
             let (ends, _, common) = logs(world, name, other)?;
             common < ends
         }
-        // The first member's log is longer, whatever its content.
+        // The WAL of `name` is longer than that of `other`, whatever its content.
         ["longer", name, other] => {
             let (ends, others, _) = logs(world, name, other)?;
             ends > others

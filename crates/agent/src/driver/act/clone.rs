@@ -38,14 +38,14 @@ pub(super) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
-    // The promise shows that no directory here was ever complete, so nothing of value is removed.
+    // Remove any leftover data directory. The promise shows that it was never complete, so nothing is lost.
     remove_replaced(&context.layout).await?;
     fetch_copy(context, &record, from).await?;
     let identifier = check_system_identifier(context, &record).await?;
     install_copy(context, &record, identifier).await
 }
 
-/// `diverged` means that the old directory may hold WAL that the leader lacks.
+/// Replaces the data directory. `diverged` means that it may hold WAL that the leader lacks.
 pub(super) async fn replace_by_clone(
     context: &Context,
     from: &Upstream,
@@ -122,7 +122,7 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
     let Some(source) = Box::pin(find_source(context, record, from)).await else {
         return copy_leader(context, from).await;
     };
-    // Prefer the backup only once: needing a second clone suggests that the backup was too old to catch up.
+    // Prefer the backup only once: a second clone suggests that the member could not catch up from it.
     if source.is_preferred && !context.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed) {
         return if source.try_fetch(context, record, from).await? {
             Ok(())
@@ -173,7 +173,7 @@ async fn install_copy(context: &Context, record: &Record, identifier: u64) -> an
     Ok(())
 }
 
-/// Updates the promise for a complete copy of the leader that `record` names.
+/// Notes in the promise that this member now has a complete copy of the data of `record`'s leader.
 fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &MemberId, boot: Boot) {
     promise.bootstrap = Bootstrap::Member;
     promise.system_identifier = Some(identifier);

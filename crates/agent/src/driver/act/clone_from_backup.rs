@@ -1,8 +1,8 @@
 //! Clones a member from a backup and the archived WAL instead of from the leader.
 //!
-//! This puts no load on the leader, runs in parallel, and also works when the leader's files cannot be read.
-//! Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts (P17). The
-//! result looks like the data directory of a lagging standby.
+//! This puts no load on the leader, copies files in parallel, and also works when the leader's files cannot
+//! be read. Standbys have no `restore_command`, so the agent fetches all WAL before PostgreSQL starts (P17).
+//! The result looks like the data directory of a lagging standby.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::time::Duration;
@@ -25,8 +25,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaying one byte of WAL is assumed to take as long as copying this many bytes of the database.
 const REPLAY_COST: u64 = 4;
-/// A backup with at most this much WAL to replay may be preferred to the leader, even if `REPLAY_COST` makes
-/// the replay seem slower than copying the database.
+/// Up to this much WAL always counts as little to replay, even if by `REPLAY_COST` its replay takes longer
+/// than copying the database.
 const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 
 /// A backup from which this member can be cloned.
@@ -125,7 +125,7 @@ impl CloneSource {
         Ok(false)
     }
 
-    /// Copies the backup and its WAL. Fails unless the leader still has the WAL that follows the copy.
+    /// Copies the backup and the archived WAL. Fails if the leader no longer has the WAL that comes next.
     async fn fetch(&self, context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
         restore_files(
             context,
@@ -181,7 +181,7 @@ impl CloneSource {
         let begin = first * size.bytes();
         let mut end = Lsn(begin);
         loop {
-            // The first segment of a timeline also contains the parent timeline's WAL before the fork.
+            // Take a fork's segment from the newer timeline: that file also has the WAL before the fork.
             let ancestor = history.ancestors.iter().find(|fork| size.segment(end) < size.segment(fork.at));
             let file = size.file_name(ancestor.map_or(timeline, |fork| fork.timeline), end);
             // Read the leader's position again: it keeps writing, and may by now have removed the WAL that

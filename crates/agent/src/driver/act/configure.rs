@@ -40,7 +40,7 @@ pub(in crate::driver) async fn update_configuration(context: &Context) -> anyhow
         }
         other => other?,
     }
-    // PostgreSQL accepts connections, so it has replayed the WAL that it needed after any rewind.
+    // PostgreSQL accepts connections, so if it was rewound, it has replayed enough WAL to be consistent.
     context.promise.update(|promise| promise.catching_up = None).await?;
     // `pending_restart` needs a session that was opened after the reload.
     let session = Session::open(&context.layout, SQL_TIMEOUT).await?;

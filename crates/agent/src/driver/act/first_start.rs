@@ -15,7 +15,7 @@ use crate::driver::context::Context;
 use crate::driver::init_attempt::InitAttempt;
 use crate::driver::parameters::ValidationExtent;
 
-/// Starts PostgreSQL with a closed gate, provisions it, runs the user's SQL and checks, and stops it.
+/// Starts PostgreSQL with a closed gate, provisions it, runs the user's SQL and restore checks, and stops it.
 pub(super) async fn first_start(
     context: &Context,
     binaries: &Binaries,
@@ -54,7 +54,7 @@ async fn start_provision_and_stop(
 }
 
 /// Returns the errors in the user's `pg_hba.conf` lines. Temporarily writes the file with the gate open, and
-/// has the server parse it without a reload, which would admit clients.
+/// has the server parse it. Does not reload, because that would admit clients.
 async fn find_hba_errors(context: &Context) -> anyhow::Result<Vec<String>> {
     let session = context.session().await?;
     context.configuration(None, &Names::Alone, GateState::Open)?.write_hba(&context.layout).await?;

@@ -19,8 +19,8 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the stream. If it does not start, the main loop decides what to do.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// PostgreSQL is not queried during this time, so that it can start the stream first. Clients may be waiting
-/// for the stream, and each query occupies the postmaster or a new backend.
+/// The pause between the reload and the first query, so that PostgreSQL can start the stream first. Each
+/// query occupies the postmaster or a new backend, while the leader's clients may be waiting for the stream.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {

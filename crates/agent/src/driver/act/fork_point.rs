@@ -15,7 +15,7 @@ pub(super) fn fork_point(record: &Record, mine: Timeline) -> Option<Position> {
         let mut leaders = record.timeline;
         for _ in 0..=record.history.len() {
             if leaders == own {
-                // This member's timeline forked from the timeline that the leader is still on.
+                // The leader is on `own`: either `mine` itself, or an ancestor that was left at `limit`.
                 return (own != mine).then_some(Position { timeline: own, lsn: limit });
             }
             let Some((older, at)) = parent(leaders) else { break };

@@ -9,8 +9,8 @@ use postgres::settings::{GateState, ServerSettings};
 use crate::driver::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Waiting clients get this long to connect before the agent verifies the reload, because the postmaster
-/// accepts no connections while it handles that check.
+/// The delay between the reload that opens the gate and the check that it worked. It lets waiting clients
+/// connect first, because the postmaster accepts no connections while it handles the check.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens the gate of a primary. Requires that the last known record names this life of this member as leader,
@@ -51,9 +51,9 @@ pub(in crate::driver) async fn open_to_readers(context: &Context) -> anyhow::Res
     ensure!(postgres::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server_facts.get();
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
-    // `closed_by_this_agent` asserts that no client can get in, so clear it before opening. Set `facts.gate`
-    // only after success, so that a cancelled attempt is repeated. Meanwhile it may say `Closed` for an open
-    // gate. That is safe: with the flag cleared, a promotion closes the gate again.
+    // `closed_by_this_agent` means that no client can get in, so clear it before opening. Set `facts.gate`
+    // only after success, so that a cancelled attempt is repeated. Until then `facts.gate` may be `Closed`
+    // for an open gate. That is safe: without `closed_by_this_agent`, a promotion closes the gate again.
     context.server_facts.update(|facts| facts.closed_by_this_agent = false);
     postgres::gate::open(&context.layout, &session, &settings, SQL_TIMEOUT).await?;
     context.server_facts.update(|facts| facts.gate = Gate::Open);

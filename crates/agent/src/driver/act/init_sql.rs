@@ -56,7 +56,7 @@ pub(super) async fn run_files(context: &Context, attempt: &InitAttempt) -> anyho
     if attempt.sql.is_empty() {
         return Ok(());
     }
-    // Standbys could not replay a tablespace that a file creates.
+    // Prevent the SQL from creating tablespaces, because standbys could not replay that.
     tablespaces::refuse(&context.layout).await?;
     let database = &attempt.settings.init.database;
     let running = async {
@@ -136,7 +136,7 @@ enum Unreadable {
     NotText,
 }
 
-/// `kubectl create configmap --from-file` puts files that are not UTF-8 into `binaryData`.
+/// Also looks in `binaryData`, where `kubectl create configmap --from-file` puts files that are not UTF-8.
 fn text_in_config_map(at: &ObjectKey, map: ConfigMap) -> Result<String, Unreadable> {
     let texts = map.data.unwrap_or_default().into_iter().map(|(key, text)| (key, ByteString(text.into())));
     text_at_key(at, map.binary_data.unwrap_or_default().into_iter().chain(texts).collect())

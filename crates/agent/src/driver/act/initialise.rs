@@ -1,9 +1,9 @@
 //! Creates the first data directory of a cluster, and removes it again if another member was faster.
 //!
-//! PostgreSQL starts on the directory once before the record names this member (`first_start.rs`,
-//! `init_sql.rs`). Mistakes in the spec therefore show before the directory holds users' data, and the next
-//! attempt starts over with the corrected spec. This module must never touch a directory that the promise
-//! marks as part of a running cluster (S6).
+//! Before the record names this member, PostgreSQL is started once on the new directory (`first_start.rs`,
+//! `init_sql.rs`). Mistakes in the spec therefore surface before the directory holds users' data, and the
+//! next attempt starts over with the corrected spec. This module must never touch a directory that the
+//! promise marks as part of a running cluster (S6).
 
 use std::time::Duration;
 
@@ -140,8 +140,9 @@ pub(super) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether this directory was restored from a backup and no commit depends on it. All members that restore
-/// the same backup get the same system identifier, but only the leader's copy is used.
+/// Whether this member's copy was restored from a backup and no commit depends on it. Such a copy may be
+/// removed even if it has the record's system identifier: all members that restore the same backup get that
+/// identifier, but only the leader's copy is used.
 fn is_spare_copy(record: &Record, me: &MemberId, wanted: &MemberSettings) -> bool {
     wanted.restore.is_some() && !record.electorates.iter().any(|electorate| electorate.members.contains(me))
 }

@@ -1,8 +1,7 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::passwords` tells a changed Secret from a password that a user has changed by SQL. This
-//! task runs after the gate has opened, so that clients do not wait for it. Messages must never contain a
-//! password.
+//! `postgres::passwords` distinguishes the two cases. This task runs after the gate has opened, so that
+//! clients do not wait for it. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::driver::findings::update_findings;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Applies the Secrets that have changed, and reports passwords that still differ.
+/// Applies the Secrets that have changed, and reports roles whose password still differs from their Secret.
 pub(in crate::driver) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
     let run = context.server_facts.get().run;
     let owner = &context.settings()?.init.owner;
@@ -29,8 +28,8 @@ pub(in crate::driver) async fn apply_secrets(context: &Context) -> anyhow::Resul
         changed |= StoredPassword::read(&session, account).await?.differs_from_applied(password);
     }
     if changed {
-        // The watch may lag, and another leader may already have applied a newer Secret. So read both Secrets
-        // from the API server before changing anything.
+        // `secrets` comes from a watch, which may lag, and another leader may already have applied a newer
+        // Secret. So read both Secrets from the API server before changing anything.
         secrets = context.cluster_config.read_secrets(&context.calls, &context.config).await?;
         for (account, password) in accounts(owner, &secrets) {
             if apply(&session, account, password).await? {

@@ -21,9 +21,9 @@ pub(super) async fn plant_history(
     Ok(postgres::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)
 }
 
-/// After a promotion, clears the promise's list of planted timelines if all of them are below `chosen`, the
-/// timeline that PostgreSQL is now on. Otherwise the list stays, and the next start of PostgreSQL cleans up.
-/// An agent that restarts and finds the promotion complete also calls this (P11).
+/// Clears the promise's list of planted timelines but keeps their files, if all are below `chosen`, the
+/// timeline that PostgreSQL was promoted to. Otherwise the list stays, so that the files are removed before
+/// PostgreSQL next starts. Called after a promotion, or by a restarted agent that finds it complete (P11).
 pub(in crate::driver) async fn forget_planted_history(
     context: &Context,
     chosen: Timeline,

@@ -23,8 +23,8 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
     Ok(())
 }
 
-/// Promises durably to acknowledge nothing of an epoch below `below`. `has_stopped_leading` means that this
-/// life of the member was the leader and has stopped PostgreSQL cleanly.
+/// Stores a seal: the promise to acknowledge nothing of an epoch older than `below`. `has_stopped_leading`
+/// means that this life of the member was the leader and has stopped PostgreSQL cleanly.
 pub(super) async fn promise_seal(
     context: &Context,
     below: Epoch,
@@ -66,7 +66,7 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 fn keep_followed_record(promise: &mut Promise, record: &Record, me: &MemberId, boot: Boot) {
     promise.last_epoch = promise.last_epoch.max(record.epoch);
     promise.last_timeline = record.timeline;
-    // A user may have restored an old version of the Lease. `keep` never replaces a newer record.
+    // `record` may be outdated if a user restored an old Lease; `keep` then retains the newer stored record.
     promise.keep(record, me, boot);
 }
 

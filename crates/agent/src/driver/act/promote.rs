@@ -138,9 +138,9 @@ async fn close_gate(context: &Context, session: &Session, settings: &ServerSetti
 /// Starts the first checkpoint of a new timeline. Without it, no member could rewind to this primary before
 /// the next regular checkpoint, minutes later (P22).
 ///
-/// Call this only once clients are served, because the checkpoint's fsyncs slow down the WAL flushes that the
-/// gate waits for. Normally no member rewinds earlier anyway. The exception is an epoch that cannot be
-/// committed until other members have rewound: then call this at once (I12).
+/// Call this after the gate has opened: the checkpoint's fsyncs slow down the WAL flushes that the gate waits
+/// for, and normally no member rewinds before it opens. But if the new epoch cannot be committed until other
+/// members have rewound, call this right after the promotion (I12).
 pub(in crate::driver) fn start_first_checkpoint(context: &Context) {
     let mut begun = context.first_checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
     if begun.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {

@@ -21,8 +21,8 @@ use crate::driver::context::Context;
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the application's role and database exist, or existed until a user dropped them. A promoted
-/// standby inherits them from its former primary. Secrets that have changed since are applied after the gate
-/// has opened.
+/// standby inherits both from its former primary. The role's password is not checked here: if its Secret has
+/// changed, the new one is applied after the gate has opened.
 pub(super) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
     const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";

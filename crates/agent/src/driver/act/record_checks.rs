@@ -10,8 +10,8 @@ use crate::driver::context::Context;
 const READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads the record again and checks that the win which `fence` proves still holds: this life leads, in the
-/// same epoch and on the same timeline. Its own later changes, such as a new electorate, do not matter.
+/// Reads the record again and checks that this life still leads, in the epoch and on the timeline that it won
+/// with `fence`. Changes that it has since made to the record, such as a new electorate, do not matter.
 pub(super) async fn ensure_still_won(context: &Context, fence: &FenceToken) -> anyhow::Result<Record> {
     let record = read_record(context).await?;
     ensure_won(context, fence, &record)?;
@@ -74,9 +74,9 @@ pub(super) async fn ensure_still_leads(
 }
 
 /// Checks that the leader's data may replace this member's: the record must still name the leader, and the
-/// leader must announce `rewind_source`. It does so once two conditions hold (I12, P22). First, its control
-/// file shows its timeline. Second, its epoch is committed (a quorum has flushed the epoch's first WAL
-/// record), or cannot be committed until a member is rewound.
+/// leader must announce `rewind_source`. The leader announces it once two conditions hold (I12, P22). First,
+/// its control file shows its new timeline. Second, either its epoch is committed (a quorum has flushed the
+/// epoch's first WAL record), or the epoch cannot be committed until a member is rewound.
 pub(super) async fn ensure_may_be_copied(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
     let record = ensure_still_leads(context, &from.member, from.epoch).await?;
     let is_rewind_source = context

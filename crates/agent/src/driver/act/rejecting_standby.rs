@@ -1,9 +1,9 @@
 //! Seals and promotes a standby that rejects connections. SQL is not available, so this module uses files, a
 //! restart and a signal instead (P29).
 //!
-//! A sealed standby reports the end of its WAL, but must never do so while the standby may still stream.
-//! Without SQL, the only sure way to end the stream is a restart without an upstream. Unlike a normal
-//! promotion, this one has no client sessions to terminate first.
+//! A sealed standby reports the end of its WAL, but only once it can no longer stream. Without SQL, the only
+//! sure way to end the stream is a restart without an upstream. The promotion need not terminate client
+//! sessions first, as a normal one does, because there are none.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
 /// Finds the end of the WAL by reading its files.
 pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Position> {
     if !context.server_facts.get().detached {
-        // An earlier agent process may have given the server an upstream.
+        // The server may be streaming from an upstream that an earlier agent set. Restart it without one.
         context.postmaster.kill_all().await?;
         launch_standby(context).await?;
     }

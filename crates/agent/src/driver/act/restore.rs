@@ -83,7 +83,7 @@ async fn copy_backup(
     }
 }
 
-/// Writes where the restore ended to the cluster's status. A separate field manager owns the field, so later
+/// Reports the restore's end point in the cluster's status. A separate field manager owns the field, so later
 /// status updates do not remove it.
 async fn report_end(context: &Context, wanted: &MemberSettings, end: &RecoveryEnd) {
     let last_commit = end.last_commit.as_ref().and_then(|time| time.parse().ok()).map(Time);
@@ -110,7 +110,7 @@ async fn await_archive(restore: &Restore) {
     }
 }
 
-/// Opens the repository directory of the cluster to restore.
+/// Opens the original cluster's directory in the backup repository.
 async fn open_source(
     context: &Context,
     wanted: &MemberSettings,
@@ -148,7 +148,7 @@ async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
         }
         let (heard, now) = (context.channel.heard(), clock::now());
         let restores = heard.iter().any(|(name, peer)| {
-            // Also wait for a peer that already has data: it has restored and is about to write the record.
+            // A peer that is not empty is restoring, or has finished and is about to write the record.
             let is_empty = matches!(peer.announcement.condition, Condition::Unknown | Condition::Empty);
             let first = (name.ordinal(), name) < (me.ordinal(), &me);
             first && !is_empty && now.since(peer.heard_at) < RESTORING_PEER_TIMEOUT

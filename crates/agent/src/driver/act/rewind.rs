@@ -1,9 +1,9 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! A rewind may begin only when the leader's control file shows the leader's timeline (P22). The leader's
-//! epoch must also be committed (a quorum has flushed its first WAL record), unless that quorum needs this
-//! member (I12). A half-rewound directory must always be marked durably, so that it is never started (§4 step
-//! 10).
+//! A rewind may begin only when the leader's control file shows its new timeline (P22). A quorum must also
+//! have flushed the first WAL record of the leader's epoch, unless no quorum is possible without this member
+//! (I12). The promise marks the directory as `rewinding` beforehand, so that PostgreSQL never starts on
+//! half-rewound data (§4 step 10).
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -65,9 +65,9 @@ pub(super) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     Ok(())
 }
 
-/// Saves the WAL that the rewind discards, until the user deletes it. In asynchronous mode it may be the only
-/// copy of acknowledged commits, so a failure to save it prevents the rewind. In quorum mode it holds no
-/// acknowledged commit, so the rewind goes ahead (§4 step 10).
+/// Saves the WAL that the rewind discards; it is kept until the user deletes it. In asynchronous mode it may
+/// be the only copy of acknowledged commits, so a failure to save it prevents the rewind. In quorum mode (no
+/// `lease_millis`) it holds no acknowledged commit, so the rewind goes ahead anyway (§4 step 10).
 async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
     let control = context.read_control_file(binaries).await?;
     let fork = fork_point(record, control.reached());

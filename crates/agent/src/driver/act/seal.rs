@@ -18,10 +18,10 @@ use super::rejecting_standby;
 use crate::driver::context::Context;
 use crate::driver::stopped_server;
 
-/// PostgreSQL is restarted if its stream does not stop within this time, as in a replay conflict (P13).
+/// PostgreSQL is restarted if its stream takes longer to stop, which a replay conflict can cause (P13).
 const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long replay may stall during the search for the end of the WAL, such as on a record that drops a large
-/// table. After a timeout, the next decision tries again.
+/// How long replay may stall during the search for the end of the WAL, for example while it replays the drop
+/// of a large table. After a timeout, the next decision tries again.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use crate::driver::context::Context;
 /// and to set the real names. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sets the names. They count as unknown until the change is verified.
+/// Sets `synchronous_standby_names`. `server_facts` reports `Names::Unknown` until the change is verified.
 pub(super) async fn set_standby_names(context: &Context, names: &Names) -> anyhow::Result<()> {
     let from = context.server_facts.get().names;
     if from == *names {
@@ -45,8 +45,8 @@ async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Res
 pub(super) async fn verify_at_start(context: &Context, names: &Names) -> anyhow::Result<()> {
     let session = context.session().await?;
     apply_names(context, &Names::Unknown, names).await?;
-    // The gate opens only when a quorum has flushed a WAL record of this start. After a clean stop,
-    // PostgreSQL starts without writing one, so write it here (I13).
+    // The gate opens only when a quorum has flushed a WAL record written since this start. After a clean
+    // stop, PostgreSQL starts without writing one, so write it here (I13).
     let first = postgres::promote::write_first_record(&session).await?;
     let fence = postgres::promote::fence_xid(&session).await?;
     context.server_facts.update(|facts| {

@@ -53,7 +53,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
         let upstream = if let Some(upstream) = rewound_to {
             upstream
         } else {
-            // An earlier agent process rewound the directory.
+            // An earlier agent process did the rewind, so its upstream is not in memory. Use the record.
             let state = context.record.get();
             upstream_after_rewind::recorded_leader(
                 state.record(),
@@ -96,7 +96,7 @@ pub(super) async fn start_primary(
         fence.timeline(),
     );
     context.server_facts.reset();
-    // A primary may start with lower parameters than before. The standbys lower theirs afterwards (P19).
+    // Pass `None`: a primary may lower `max_connections` and the like. Standbys do so afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
@@ -129,8 +129,8 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
     Ok((binaries, control))
 }
 
-/// Writes the whole configuration. Pass `control` for a standby, whose parameters must not be lower than
-/// those of its last primary.
+/// Writes the whole configuration. For a standby, pass its control file as `control`: it holds the last
+/// primary's values of parameters such as `max_connections`, which must not be lower on the standby.
 pub(super) async fn write_configuration(
     context: &Context,
     control: Option<&ControlData>,

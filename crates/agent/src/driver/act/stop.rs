@@ -84,8 +84,8 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     };
     let (asked, final_push) = (clock::now(), FinalPush::plan(context));
     // Make the agent's probe of PostgreSQL report the stop now. The standbys seal as soon as their streams
-    // end, and if this leader still believed that it serves, it would read those seals as an attempt to
-    // replace it and raise its epoch, which would restart the switchover.
+    // end. A leader that still saw itself as serving would mistake those seals for an attempt to replace it.
+    // It would then raise its epoch, which would restart the switchover.
     let _stopping = context.server_facts.mark_stopping();
     context.probe_now.notify_one();
     let how = tokio::select! {
@@ -142,8 +142,8 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Option<AwaitedProcess
 /// Kills the server once the shutdown checkpoint is durable and the responsive standbys have it. The server
 /// would otherwise keep waiting for a frozen standby, and meanwhile reject each client after a TLS handshake.
 ///
-/// Never resolves in asynchronous mode, where the standbys' positions decide how much is lost. Only the
-/// timeout of the stop applies there.
+/// Never resolves in asynchronous mode, where commits that no standby has received would be lost. Only
+/// `wait_for_stop_timeout` cuts the stop short there.
 async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyhow::Result<&'static str> {
     let is_async = context.settings()?.durability.mode == DurabilityMode::Async;
     let Some(AwaitedProcesses { checkpointer, streams }) =
@@ -162,7 +162,8 @@ async fn end_early(context: &Context, awaited: Option<AwaitedProcesses>) -> anyh
         }
     }
     // The checkpointer's exit proves that the checkpoint is written. Up to PostgreSQL 17 it exits before the
-    // walsenders. From 18 on it exits after them, so the walsender of a frozen standby blocks it.
+    // walsenders. From 18 on it exits after them, so a frozen standby blocks its exit. In that case, poll the
+    // control file instead.
     let written = match &checkpointer {
         Some(checkpointer) => {
             tokio::time::timeout(CHECKPOINTER_EXIT_TIMEOUT, checkpointer.wait_for_end()).await.is_ok()

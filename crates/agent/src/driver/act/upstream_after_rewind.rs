@@ -1,5 +1,5 @@
-//! Chooses the leader that a rewound directory streams from when it starts. The directory is not consistent
-//! until it has that leader's WAL.
+//! Chooses the leader that PostgreSQL streams from when it starts on a rewound data directory. The directory
+//! is not consistent until it has that leader's WAL.
 //!
 //! The choice follows from the record and the leader's announcement. The leader must be on the timeline that
 //! the directory was rewound to. Another timeline may lack changes that the directory contains, and this
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use ha::{MemberId, MemberName, Peer, Record, Timeline, Upstream};
 
-/// Returns the leader in the record, if it has sent an announcement from the boot that the record names.
+/// Returns the leader in the record, if its announcement in `heard` comes from the life in the record.
 pub(super) fn recorded_leader(
     record: Option<&Record>,
     own: &MemberId,

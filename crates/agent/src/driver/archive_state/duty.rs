@@ -43,7 +43,7 @@ pub(in crate::driver) fn verdict_for(duty: &Duty, file: &str) -> Verdict {
         Duty::KeepBeyond { archived } => {
             let (timeline, position) = archived.split_at_checked(8).unwrap_or_default();
             let covered = match file.split_at_checked(8) {
-                // The history of a timeline is archived before its first segment.
+                // A timeline's history file is archived before its segments, so `archived` covers it.
                 Some((of, ".history")) => of <= timeline,
                 Some((of, at)) => of <= timeline && at.get(..16).is_some_and(|at| at <= position),
                 None => false,

@@ -120,8 +120,8 @@ fn open_requests(context: &Context, destination: &Destination, info: &Info) -> V
     next_backup::open_requests(info, requests)
 }
 
-/// Runs one backup. After a success, the status keeps showing it as running until the next step finds it in
-/// the repository. Otherwise its request would briefly appear as pending again.
+/// Runs one backup. A successful one stays in `status.running` until the next `run_backup_step` finds it in
+/// the repository, so that its request does not briefly appear as pending again.
 async fn back_up(
     context: &Context,
     destination: &Destination,

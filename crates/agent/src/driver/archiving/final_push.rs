@@ -1,8 +1,8 @@
 //! Archives the last WAL of a leader that stops without a successor.
 //!
 //! Normally the successor archives that WAL. A cluster that is stopped or deleted has no successor, so a
-//! restore would lack its last minute of writes. The push comes after the stop, because PostgreSQL finishes
-//! its last segment during a clean stop.
+//! restore would lack the last minute of writes. The WAL is pushed to the archive after PostgreSQL has
+//! stopped, because a clean shutdown finishes the last segment.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ pub(in crate::driver) struct FinalPush {
 }
 
 impl FinalPush {
-    /// Call this before the stop, while the member still leads. Returns `None` unless this pod is terminating
-    /// and every peer is terminating or absent.
+    /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this pod is
+    /// terminating and every peer is terminating or absent.
     pub(in crate::driver) fn plan(context: &Context) -> Option<Self> {
         let Duty::Push { timeline, .. } = *context.archiving.duty.borrow() else { return None };
         let (peers, now) = (context.channel.heard(), clock::now());

@@ -80,7 +80,7 @@ fn is_closed(gap: &ArchiveGap, info: &Info) -> bool {
     info.backup.iter().any(|backup| backup.archive.start.as_ref() > Some(&gap.last_segment))
 }
 
-/// Keeps only the later gap, because a backup that closes it closes both. Returns whether `gap` was kept.
+/// Replaces the known gap if `gap` is later: a backup that closes it closes both. Returns true if it did.
 fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     let is_later = gaps.get(repository).is_none_or(|known| known.last_segment < gap.last_segment);
     if is_later {
@@ -89,8 +89,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
     is_later
 }
 
-/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged, because
-/// dropping unarchived WAL stores a gap, and must work even when the volume is full.
+/// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged: the agent
+/// also calls this when it drops unarchived WAL, which must work even on a full volume.
 async fn store(context: &Context) -> bool {
     let (file, gaps) = (gaps_file(context), context.archiving.gaps().clone());
     if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {

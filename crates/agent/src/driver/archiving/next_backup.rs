@@ -19,9 +19,9 @@ pub(super) struct DueBackup {
     pub(super) request: Option<String>,
 }
 
-/// Returns the backup that is due now: the very first, one after a gap in the archive, a scheduled or a
-/// requested one. If several are due, only the largest kind is made. `requests` must be the result of
-/// [`open_requests`].
+/// Returns the backup that is due now. One is due if there is none yet, after a gap in the archive, by
+/// schedule, or on request. If several are due, only the most complete kind is made, which is the minimum in
+/// the order of `BackupKind`. `requests` must be the result of [`open_requests`].
 pub(super) fn find_due(
     info: &Info,
     has_gap: bool,

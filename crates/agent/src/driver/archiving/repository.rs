@@ -17,8 +17,8 @@ use crate::driver::context::Context;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
-/// Opens this cluster's directory in a repository. Each `task` has its own lock files, so that archiving can
-/// reconnect while a backup waits for its WAL.
+/// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files, so that a
+/// backup that waits for its WAL to be archived does not keep archiving from reopening the repository.
 pub(super) async fn open_own(
     context: &Context,
     destination: &Destination,

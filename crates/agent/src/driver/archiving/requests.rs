@@ -112,9 +112,9 @@ async fn wait_until_removable(context: &Context, file: &str) {
     }
 }
 
-/// Whether unarchived segments exceed their limit, which is the same as for WAL kept for absent standbys.
-/// While archiving still `advances`, the limit is 50% higher, so that the archive can catch up after a burst
-/// of writes (B5).
+/// Whether the unarchived segments take more space than the WAL kept for absent standbys may take. While
+/// archiving still makes progress (`advances`), the limit is 50% higher, so that the archive can catch up
+/// after a burst of writes (B5).
 async fn is_backlog_too_large(context: &Context, advances: bool) -> bool {
     let (Some(retention), Some(size)) = (context.retention(), context.known_segment_size.get().copied())
     else {

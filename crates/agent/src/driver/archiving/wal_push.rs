@@ -67,7 +67,7 @@ impl<'a> Pusher<'a> {
         Self { context, destination, timeline, pause: MIN_BACKOFF, reported: None }
     }
 
-    /// Returns without an error when a backup has failed and the repository should be checked again.
+    /// Pushes until an error. Returns `Ok` after a failed backup, to have the repository checked again.
     async fn connect_and_push(&mut self) -> anyhow::Result<()> {
         let size = self.context.segment_size().await?;
         let repository = self.connect().await?;

@@ -48,7 +48,7 @@ pub(super) struct TlsIdentity {
     pub(super) certificate: String,
     pub(super) key: String,
     pub(super) authority: String,
-    /// The host name and root certificates for verifying a server certificate that the user supplied.
+    /// Set if the user supplied the server certificate: the host name and root certificates to verify it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     foreign: Option<(String, String)>,
 }

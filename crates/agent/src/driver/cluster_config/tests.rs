@@ -25,8 +25,8 @@ fn channel() -> Channel {
     Channel::bind(options).unwrap()
 }
 
-/// The `kept` directories, in which an agent saves its last settings, from the sample volumes of released
-/// versions.
+/// Finds the `kept` directories on the sample volumes of released versions. An agent saves its last settings
+/// there.
 fn kept_directories() -> Vec<PathBuf> {
     let volumes = samples("volumes").into_iter().map(|volume| volume.join("matriarch/kept"));
     let found: Vec<_> = volumes.filter(|kept| kept.is_dir()).collect();

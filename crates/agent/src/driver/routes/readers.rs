@@ -13,8 +13,8 @@ use kubernetes::watch::Lookup;
 
 use super::slice_watches::SliceWatches;
 
-/// How long a set of readers must be stable before it is written. After a write, the watch gets the same time
-/// to show it.
+/// How long a set of readers must be stable before it is written. Also the pause after a write, so that the
+/// watch can deliver the written slice.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Reads the EndpointSlice of `pgwrite` ahead of time, while PostgreSQL is still being promoted.
 //!
 //! A long-running standby has no open connection to the API server. Opening one takes about 50 ms on a busy
-//! node, which would otherwise delay every client after a failover. The write that points the slice at this
-//! pod ("publishing") never waits for this read, and uses the result only as the resource version to replace
-//! ([`Slices::publish_over`], S5).
+//! node, so without this read every client would wait that much longer after a failover. Publishing (the
+//! write that points the slice at this pod) never waits for the read. It uses the result only for the
+//! resource version on which the write is conditional ([`Slices::publish_over`], S5).
 
 use ha::Epoch;
 use kubernetes::endpoint_slices::{IpFamily, SliceRoute, SliceState, Slices};

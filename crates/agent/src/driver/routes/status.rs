@@ -14,7 +14,7 @@ use super::desired::ServingLeader;
 use super::own_pod::PodIdentity;
 use crate::peers::MemberNotes;
 
-/// The limit in the resource's schema.
+/// The maximum length of `parametersRefused` in the PostgresCluster's schema.
 const MAX_REFUSAL_CHARS: usize = 1000;
 
 /// After this much silence, a member's agent is reported as not heard. An agent restart takes less time.

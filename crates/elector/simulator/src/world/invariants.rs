@@ -1,6 +1,6 @@
-//! Checks three invariants of the election around every simulated event: at most one candidate may act (E1),
-//! each term has a higher epoch than all earlier ones (E2), and no term ends while every request arrives
-//! (E4).
+//! Checks three invariants of the election around every simulated event: at most one candidate may act as
+//! leader (E1), each term has a higher epoch than all earlier ones (E2), and no term ends in a world that
+//! loses no requests (E4).
 
 use super::{CandidateHost, LeaseWorld, WorldKind};
 use crate::candidate::SimulatedCandidate;

@@ -59,8 +59,8 @@ impl LeaseWorld {
             self.trace_event(|| format!("n{index}'s write lands: {lease:?}"));
             self.notify_watches();
         }
-        // With `WorldKind::Gentle`, at most one answer per TTL is lost. More would be an outage, which may
-        // end a term.
+        // With `WorldKind::Gentle`, lost answers are over 12 s apart, longer than the TTL of 10 s. More
+        // losses would amount to an outage, which may end a leader's term.
         let lost = match self.kind {
             WorldKind::Gentle => {
                 noisy && self.now > self.last_lost_answer + 12 * SECOND && self.dice.permille(60)
@@ -119,7 +119,7 @@ impl LeaseWorld {
             return;
         }
         let now = node.clock.at(self.now);
-        // The event is delivered even while a request is in flight, whereas a real candidate would wait.
+        // Deliver the event even while a request is in flight. A real candidate awaits the response first.
         if let Some(candidate) = node.candidate.as_mut() {
             candidate.observe_lease(stored, now);
         }

@@ -1,4 +1,4 @@
-//! Tests when standbys attach to a winner, and which of them get their slots first (§4 step 8).
+//! Tests when standbys attach to the winner of an epoch, and which standbys get slots first (§4 step 8).
 
 use super::*;
 

@@ -59,6 +59,6 @@ fn a1_a_leader_that_hears_of_its_new_term_before_the_answer_does_not_call_it_ove
     let view = View { swapping: true, ..view(0, raised, crashed_primary(1)) };
     let mut memory = Memory { led: Some(Epoch(1)), ..Memory::default() };
     assert!(!decide(&mut memory, &view, NOW).released, "it may lead in epoch 2 a moment later");
-    // The response is lost.
+    // The response to the swap that raised the epoch is lost.
     assert!(decide(&mut memory, &View { swapping: false, ..view }, NOW).released);
 }

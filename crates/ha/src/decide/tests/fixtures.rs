@@ -156,7 +156,7 @@ pub(super) fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Prim
     }
 }
 
-/// A primary on timeline 1 that waits for one of `pg-1` and `pg-2`. `flushed` pairs ordinals with LSNs.
+/// A primary on timeline 1 whose commits wait for `pg-1` or `pg-2`. `flushed` holds (ordinal, LSN) pairs.
 pub(super) fn running_primary(flushed: &[(u64, u64)], gate: Gate) -> Postgres {
     Postgres::Primary(Box::new(primary(&[1, 2], flushed, gate)))
 }

@@ -1,4 +1,4 @@
-//! Tests of asynchronous mode: how long a lease gives authority, and which standby may succeed (§5).
+//! Tests of asynchronous mode: how long a lease gives authority, and which standby may lead next (§5).
 
 use super::*;
 use crate::settings::DurabilityMode;
@@ -174,7 +174,7 @@ fn a_standby_that_hears_the_lease_holder_delays_its_election() {
     assert!(elects(minute, minute.after(Duration::from_secs(11))));
 }
 
-/// Whether `pg-1` wins when it is sealed at `mine` and the lease of `pg-0` expired long ago.
+/// Whether `pg-1` wins when it is sealed, its log ends at `mine`, and the lease of `pg-0` expired long ago.
 fn wins(mine: Position, change: impl FnOnce(&mut View)) -> bool {
     let mut record = leads_record();
     record.written = Some(Lsn(1000));

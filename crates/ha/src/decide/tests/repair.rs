@@ -1,4 +1,4 @@
-//! Tests the repair of a standby that needs removed WAL or that cannot be rewound (S6).
+//! Tests the repair of a standby that cannot be rewound, or that needs WAL which the leader has removed (S6).
 
 use super::*;
 
@@ -98,7 +98,7 @@ fn s6_a_copy_is_started_again_when_its_leader_is_gone_before_the_clone() {
 
 #[test]
 fn a_directory_is_cloned_again_after_five_failed_rewinds() {
-    // Timeline 2 forked from timeline 1 at 90, and this log continued to 95.
+    // Timeline 2 forked from timeline 1 at 90, but this standby's WAL continues on timeline 1 up to 95.
     let mut record = Record { epoch: Epoch(2), timeline: Timeline(2), ..record() };
     record.fork_lsn = Some(Lsn(90));
     record.electorates = vec![electorate(0, &[1], 1)];

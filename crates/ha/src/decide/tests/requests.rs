@@ -12,7 +12,7 @@ fn asked(epoch: u64) -> View {
     view
 }
 
-/// The decision after ten seconds with this view. Before that, the leader announced position 90 once.
+/// The decision once `view` has lasted ten seconds. Before that, the leader announced WAL position 90 once.
 fn ten_seconds(view: &View) -> Decision {
     let mut memory = Memory::default();
     let mut before = view.clone();
@@ -174,7 +174,7 @@ fn the_proof_of_a_renewal_starts_nothing() {
     let running = view(0, record(), postgres);
     let mut memory = Memory::default();
     let _ = decide(&mut memory, &running, NOW);
-    // PostgreSQL has crashed, and a pending swap of this term is confirmed only now.
+    // PostgreSQL crashes, and only then is an earlier swap confirmed that renews the record in this epoch.
     let same = Swap { expect: Version("7".into()), record: Box::new(record()), purpose: Purpose::Renew };
     memory.won(same.won(Version("8".into())));
     let down = view(0, record(), crashed_primary(1));

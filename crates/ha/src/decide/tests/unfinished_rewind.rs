@@ -1,4 +1,4 @@
-//! Tests of an "orphan": a rewound directory whose leader was replaced before it became consistent (P12).
+//! Tests of an "orphan": a rewound copy that was not yet consistent when its leader was replaced (P12).
 
 use super::*;
 

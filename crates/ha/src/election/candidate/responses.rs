@@ -12,7 +12,7 @@ impl Candidate {
     pub fn observed(&mut self, record: ElectionRecord, now: Instant) {
         let later = match &self.known {
             LeaseState::Nothing => true,
-            // The event may be from before the deletion.
+            // The Lease was deleted, and the event may predate that. A read must decide.
             LeaseState::Missing => false,
             LeaseState::Record { record: known, .. } if known.version == record.version => {
                 self.confirmed = self.confirmed.max(Some(now));
@@ -118,8 +118,8 @@ impl Candidate {
         let mine = self.is_mine(&record);
         let made = made && !self.rules.hold(Rule::MissingIsUnknown);
         let (since, created_here) = match &self.known {
-            // A Lease without a holder looks the same after it was deleted and recreated, so compare its
-            // version, too.
+            // Keep `since` only if the Lease is unchanged. Without a holder, its stamp is the same after it
+            // was deleted and recreated, so compare its version, too.
             LeaseState::Record { record: known, since, created_here }
                 if known.stamp() == record.stamp()
                     && (record.content.holder.is_some() || known.version == record.version) =>

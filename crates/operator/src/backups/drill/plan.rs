@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 
 use crate::dereference::facts::{pod_phase, scheduling_failure};
 
-/// How long the restoring member may keep failing and retrying, since the object store may be down briefly.
+/// How long a drill tolerates a failing restore or a refused spec. The object store may be down briefly.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the member may take to start, since a node or a volume may have to be provisioned first.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
@@ -26,7 +26,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
 pub(super) enum DrillStep {
     /// Nothing is due for this long. `None` waits for the next watch event.
     Wait(Option<Duration>),
-    /// A drill is due. This status must be written first.
+    /// A drill is due. This status must be written before the temporary cluster is created.
     Begin(RestoreDrillStatus),
     Continue(RunningDrill),
     CleanUp,

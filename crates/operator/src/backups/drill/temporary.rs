@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{dereference::choices::Choices, ownership::owner_reference};
 
-/// Whether the operator made this object for the drills of `cluster`.
+/// Whether the operator made `temporary` for the drills of `cluster`.
 pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster) -> bool {
     let is_owner = |uid: &str| cluster.metadata.uid.as_deref() == Some(uid);
     temporary.owner_references().iter().any(|owner| owner.controller == Some(true) && is_owner(&owner.uid))
@@ -77,15 +77,15 @@ fn postgres(original: &Postgres) -> Postgres {
         parameters,
         shared_preload_libraries: original.shared_preload_libraries.clone(),
         // Reject all network logins: the restored roles have the original's passwords, but not its
-        // `pg_hba.conf` restrictions. The checks use the Unix socket.
+        // `pg_hba.conf` restrictions. The drill's SQL checks use the Unix socket.
         hba: vec!["host all all all reject".to_owned()],
         hba_secret: None,
         superuser_login: Some(SuperuserLogin::Local),
     }
 }
 
-/// The drill runs on the same kind of nodes as the original, preferably on a node without one of its members.
-/// It has no priority class, so it preempts no other pod.
+/// The drill's pod runs on the same kind of nodes as the original, preferably on one where no member of the
+/// original runs. The pod has no priority class, so it preempts no other pod.
 fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
     let members = LabelSelector {
         match_labels: Some([(labels::CLUSTER.to_owned(), original.to_owned())].into()),

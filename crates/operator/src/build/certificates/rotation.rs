@@ -34,9 +34,9 @@ pub(super) const PUBLISHED_AT: &str = "matriarch.dev/published-at";
 /// so that each request causes only one rotation.
 pub(super) const ROTATED_FOR: &str = "matriarch.dev/rotated-for";
 
-/// The keys of the current authority's certificate and private key in the Secret.
+/// The names of the Secret's entries for the current authority's certificate and private key.
 pub(super) const CURRENT: (&str, &str) = ("ca.crt", "ca.key");
-/// The keys of the successor's certificate and private key.
+/// The names of the entries for the successor's certificate and private key.
 pub(super) const NEXT: (&str, &str) = ("next.crt", "next.key");
 
 /// For each member, the digest of the certificates that it uses.
@@ -174,8 +174,8 @@ pub(super) fn rotate(
             ));
         }
         RotationStep::SignWithSuccessor(_) => sign_with_next(cluster, &mut authorities, now),
-        // This case also occurs when the authority's Secret was lost. The old certificates stay in use until
-        // clients have had time to read the new authority.
+        // A certificate of an old authority is still in use, after a rotation or the loss of the authority's
+        // Secret. It is replaced only after clients have had time to read the new authority.
         RotationStep::AwaitCertificates(_) if silent.is_empty() => {
             let waiting = wait_for_clients(cluster, &mut authorities, now);
             authorities.trusted = waiting.is_none();

@@ -36,6 +36,6 @@ pub enum Progress {
 pub struct PodDeletion {
     pub pod: String,
     pub uid: String,
-    /// The reason for the Event.
+    /// Why the pod is deleted, as text for the Kubernetes Event.
     pub why: String,
 }

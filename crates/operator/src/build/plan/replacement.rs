@@ -24,7 +24,7 @@ pub enum ReplacementStep {
     Replace(Replacement),
 }
 
-/// The claim is deleted first, then the pod.
+/// What to delete to replace a member: first its claim, then its pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// Name and UID of the claim.

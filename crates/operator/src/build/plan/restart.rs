@@ -1,8 +1,8 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
 //! Members restart one at a time, while all others are ready: standbys first, from the highest ordinal, and
-//! the leader last. The leader restarts in place, which takes about a second. A switchover would not always
-//! help: some parameters must be lowered on the primary first, and only then on its standbys (P19).
+//! the leader last. The leader restarts in place, which takes about a second. A switchover could not always
+//! avoid that restart: some parameters must be lowered on the primary before its standbys (P19).
 
 use crate::dereference::facts::ClusterFacts;
 
@@ -17,7 +17,7 @@ pub enum RestartStep {
 pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     let Some(leader) = &facts.leader else { return RestartStep::Done };
     let members = || facts.members.iter();
-    // A member that restarts reports nothing for a moment, while its pod still counts as ready.
+    // A ready member without a report may be restarting: its pod still counts as ready for a moment.
     if let Some((pod, _)) = members().find(|(_, member)| member.ready && member.pending_restart.is_none()) {
         return RestartStep::Wait(format!("{pod} has not said yet whether the parameters need a restart"));
     }

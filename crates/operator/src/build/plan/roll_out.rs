@@ -13,9 +13,10 @@ use crate::dereference::facts::{ClusterFacts, MemberFacts};
 pub enum RollOutStep {
     /// Every pod has the active template, the one that the StatefulSet is to use.
     Done,
-    /// The next pod must wait, for this reason.
+    /// No pod may be replaced yet, for this reason.
     Wait(String),
-    /// This member gives up the leadership and leaves the electorate; then its pod is deleted.
+    /// This member is next. It gives up the leadership, if any, and leaves the electorate before its pod is
+    /// deleted.
     Replace {
         pod: String,
         /// `None` until the member may stop.
@@ -92,8 +93,8 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
     if !facts.in_any_electorate.contains(pod) {
         return true;
     }
-    // With `whenShort: block`, the leader never removes a standby that it needs for acknowledgements. Such a
-    // standby is stopped while it is still in the electorate, and commits wait until its pod is back.
+    // With `whenShort: block`, the leader keeps a standby in the electorate if it needs that standby's
+    // acknowledgements. So the standby is stopped while still in it, and commits wait until its pod is back.
     let left = facts.in_current_electorate.iter().filter(|name| *name != pod).count();
     facts.when_short == WhenShort::Block && left < facts.acks as usize
 }

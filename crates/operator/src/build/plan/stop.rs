@@ -29,8 +29,8 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
         return Scaling { replicas: 0, leaving: BTreeSet::new(), progress: Progress::Settled };
     }
     let is_intact = |pod: &String| facts.members.get(pod).is_some_and(is_ready_soon);
-    // If the leader or the first member is broken, stop all members at once. The next start then includes
-    // every member that may have the newest data.
+    // If the leader or the first member is broken, stop all members at once. The first member may then lack
+    // the newest data, so the next start includes every member that may have it.
     let Some(leader) =
         facts.leader.as_ref().filter(|leader| now > 0 && is_intact(leader) && is_intact(&first))
     else {

@@ -1,9 +1,9 @@
 //! Decides which pod template the StatefulSet uses.
 //!
 //! Every new pod gets the StatefulSet's current template, so pausing a roll-out is not enough when that
-//! template is bad. Instead the operator restores the last good template (K12). It tries the new template
-//! again when the spec or an object that the template refers to changes. Templates are compared by the hash
-//! of their inputs, so that an operator upgrade replaces no pod.
+//! template is bad. Instead the operator restores the last good template (K12). It retries the new template
+//! after a change to the spec, or to an object that the template refers to. Templates are compared by a hash
+//! of the inputs from which they are built, so that an operator upgrade replaces no pod.
 
 use std::time::Duration;
 
@@ -81,8 +81,8 @@ pub fn keep_last_good(memory: &TemplateMemory) -> Option<ActiveTemplate> {
     Some(ActiveTemplate { template, hash, memory: memory.clone(), halted: None })
 }
 
-/// Returns why a template cannot be rolled out, if a member that has it fails to become ready. Waiting for a
-/// node, a volume or an image is not a failure.
+/// If a member with the template `hash` has failed to become ready, returns the reason. Waiting for a node, a
+/// volume or an image is not a failure.
 fn find_failure(facts: &ClusterFacts, hash: &str) -> Option<String> {
     facts.members.iter().find_map(|(pod, member)| {
         if member.hash.as_deref() != Some(hash) || member.ready || member.terminating {

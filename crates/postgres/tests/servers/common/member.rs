@@ -74,7 +74,7 @@ impl PgMember {
         roles::ensure_member_group(&self.session().await).await.unwrap();
     }
 
-    /// A primary with such small WAL buffers that it flushes a long record in parts.
+    /// A primary whose WAL buffers are so small that it flushes a long WAL record in parts.
     pub(crate) async fn with_small_buffers(lab: &Arc<PgLab>, number: u64) -> Self {
         let mut member = Self::new(lab, number);
         let small = [

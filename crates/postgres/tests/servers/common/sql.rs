@@ -111,8 +111,8 @@ impl PgMember {
     }
 
     /// Dirties so many pages that the checkpoint after a standby's promotion takes a minute, unless a fast
-    /// checkpoint is requested. Freezing the checkpointer instead could block the promotion itself, which on
-    /// PostgreSQL 19 can wait for every process.
+    /// checkpoint is requested. Delaying that checkpoint by freezing the checkpointer could block the
+    /// promotion itself, because on PostgreSQL 19 a promotion can wait for every process.
     pub(crate) async fn write_many_pages(&self) {
         let pages =
             "CREATE TABLE public.pages AS SELECT repeat('x', 1000) AS x FROM generate_series(1, 5000)";

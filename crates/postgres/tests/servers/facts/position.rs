@@ -23,8 +23,8 @@ each_major!(p08_the_startup_process_sleeps_while_acknowledged_log_is_unread, asy
     client.batch_execute("INSERT INTO public.t VALUES ('x')").await.unwrap();
     two.wait_replayed(one.flushed().await).await;
 
-    // The startup process is woken once for the last WAL and once for the walreceiver's exit. Freezing it
-    // merges the two wake-ups. It then sees the exit first, and sleeps without reading that WAL.
+    // New WAL and the walreceiver's exit each wake the startup process. Freeze it while both happen, so that
+    // it wakes only once. It then sees the exit first, and sleeps without reading the new WAL.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let much = "INSERT INTO public.t SELECT repeat('x', 1000) FROM generate_series(1, 1000)";

@@ -45,7 +45,7 @@ each_major!(p24_without_its_signal_file_a_half_promoted_standby_writes_on_the_ol
     let (_one, mut two) = PgMember::pair(&lab).await;
     let end = two.seal().await;
     two.kill().await;
-    // Simulate a crash during promotion: the signal file is gone, but the new timeline has no record yet.
+    // Simulate a crash during promotion: the signal file is gone, but the new timeline has no WAL yet.
     let history = History::first().child(Timeline(2), end.lsn);
     let file = two.layout.wal().join(file_name(Timeline(2)));
     std::fs::write(&file, history.render()).unwrap();

@@ -76,8 +76,8 @@ each_major!(p17_a_slow_restore_command_adds_its_run_time_to_a_promotion, async |
 
 each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |lab| {
     let (_one, two) = PgMember::pair(&lab).await;
-    // Block the promotion until all clients wait. `pg_promote` polls every 100 ms, so spread their starts
-    // over that interval.
+    // Stop the startup process, so that the promotion cannot finish before all clients wait for it.
+    // `pg_promote` polls every 100 ms, so spread the clients' calls over that interval.
     let startup = two.process("startup").await;
     send_signal(startup, Signal::STOP);
     let session = two.session().await;
@@ -98,9 +98,9 @@ each_major!(p18_waiting_inside_the_server_polls_at_a_tenth_of_a_second, async |l
     for waiter in waiters {
         noticed.push(tokio::time::timeout(TIMEOUT, waiter).await.expect("an answer").unwrap());
     }
-    // If the server woke `pg_promote`, every client would return at once; a delay shows that it polls.
-    // Measure from the end of recovery, not between the clients' answers: on PostgreSQL 19 a signal during
-    // the promotion wakes all clients, so that they poll at the same moments afterwards.
+    // If `pg_promote` were woken when recovery ends, all clients would return at once. A delay shows that it
+    // polls. Measure from the end of recovery, not between the clients' answers: on PostgreSQL 19, an earlier
+    // signal during the promotion wakes all clients, and from then on they poll in step.
     let log = two.log();
     let complete = log.lines().find(|line| line.contains("archive recovery complete")).expect("it says so");
     let ended: f64 = complete.split('|').nth(1).unwrap().parse().unwrap();

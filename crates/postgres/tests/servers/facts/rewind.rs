@@ -278,7 +278,7 @@ each_major!(the_files_of_a_rewound_directory_show_which_wal_it_needs_next, async
     remove_stale_files(&one.layout).unwrap();
     one.rewind_to(&two).await.unwrap();
     let consistent = one.control().await.minimum_recovery_end.unwrap();
-    // With a busy source, the directory becomes consistent many segments after the last one that was copied.
+    // `far` imitates a busy source, where the consistent point lies many segments after the last copied one.
     let far = ha::Position { lsn: ha::Lsn(consistent.lsn.0 + (1 << 30)), ..consistent };
     for position in [consistent, far] {
         let end = one.reader().await.end_around(position, TIMEOUT).await.unwrap().unwrap();

@@ -31,7 +31,7 @@ each_major!(p13_an_empty_upstream_does_not_end_the_receiver_while_replay_is_bloc
     two.wait_for("no stream", |o| matches!(o, Observation::Standby(s) if !s.streaming)).await;
 });
 
-/// Returns a primary, a synchronous standby that has no server, and a commit that waits for that standby.
+/// Returns a primary, a synchronous standby that was never started, and a commit that waits for that standby.
 async fn commit_waiting_for_absent_standby(lab: &Arc<PgLab>) -> (PgMember, PgMember, WaitingCommit) {
     let mut one = PgMember::primary(lab, 1).await;
     one.make_table().await;
@@ -51,7 +51,7 @@ each_major!(p14_a_clone_under_a_members_name_counts_as_that_member, async |lab| 
         .option("--pgdata", lab.path().join("copy"))
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
-        // Slow the copy down: it reports no flush position until half of `wal_sender_timeout` has passed.
+        // The clone must run long enough to report a flush position: half of `wal_sender_timeout`.
         .arg("--max-rate=6M")
         .arg("--no-password")
         .run(TIMEOUT * 3, |_| {})

@@ -59,7 +59,7 @@ fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) 
 }
 
 /// Builds two Secrets: one with Patroni's passwords and a certificate for every host name that clients use,
-/// and one for the application, in the format of Matriarch's.
+/// and one for the application, in the same format as the application Secret of our clusters.
 fn secrets(cluster: &Cluster) -> Result<[Value; 2]> {
     let password = || format!("{:032x}", rand::random::<u128>());
     let now = Timestamp::now();

@@ -44,7 +44,7 @@ pub(super) struct PatroniState {
     /// The member that holds the leader lock.
     pub(super) leader: Option<String>,
     transitions: String,
-    /// The address in the lock's Endpoints, if there is exactly one.
+    /// The address for writers, from the Endpoints that store the lock. `None` unless there is exactly one.
     pub(super) routed: Option<String>,
     /// The synchronous standbys, which are the only members that may be promoted.
     standbys: BTreeSet<String>,

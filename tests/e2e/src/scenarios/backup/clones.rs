@@ -31,7 +31,8 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     expect_rows(world, &copy, "1,2").await?;
     add_member_from_backup(world, &cluster, 2).await?;
 
-    // Damage a page on the leader. pg_basebackup then fails, so the next member must come from the backup.
+    // With the default `cloneFromSize`, the next member is cloned from the leader. Damage a page there, so
+    // that pg_basebackup fails and the member must fall back to the backup.
     change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
     sql(world, &cluster, "CHECKPOINT").await?;
     let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;

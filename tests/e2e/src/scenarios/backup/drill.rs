@@ -12,8 +12,8 @@ use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// This scenario fails if the temporary cluster archives, checks run as superuser, the operator lacks the
-/// right to create PostgresClusters, or a drill leaves volumes behind.
+/// This scenario fails if the temporary cluster archives WAL, if the SQL checks run as superuser, if the
+/// operator may not create PostgresClusters, or if a drill leaves volumes behind.
 pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-drill", 3).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

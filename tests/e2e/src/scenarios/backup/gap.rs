@@ -15,7 +15,7 @@ use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::exec;
 use crate::world::E2eWorld;
 
-/// One row is written per [`INTERVAL`]. Each uses a WAL segment of 4 MiB, 800 MiB in total.
+/// One row is written per [`INTERVAL`]. A WAL switch after each uses up a 4 MiB segment, 800 MiB in total.
 const ROWS: u32 = 200;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The most WAL that a member may keep: a fifth of the volume for unarchived WAL, a tenth for the WAL between

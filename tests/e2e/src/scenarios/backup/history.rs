@@ -1,7 +1,7 @@
 //! Restores a cluster after several failovers: to a point in time under load, and to the end of the archive.
 //!
-//! Fails if a restore follows only the first timelines, a standby removes segments too early, or the last
-//! writes of a former primary reach the archive.
+//! Fails if a restore misses the later timelines, if a standby removes WAL segments too early, or if writes
+//! that a failover discarded reach the archive from the former primary.
 
 use std::time::Duration;
 

@@ -100,10 +100,10 @@ impl ManualWalkthrough {
         Ok(serde_yaml::from_str(self.take_block(words)?)?)
     }
 
-    /// Runs a block in this namespace, and returns what it has printed.
+    /// Runs the first unread block that contains `words`, with kubectl in `namespace`. Returns its output.
     async fn run(&mut self, namespace: &str, words: &str) -> Result<String> {
         let block = self.take_block(words)?;
-        // A wrong JSONPath only prints nothing, so pipe kubectl through grep, which fails on empty output.
+        // With a wrong JSONPath, kubectl succeeds but prints nothing. grep turns that into a failure.
         let kubectl = format!(
             r#"kubectl() {{ timeout {} kubectl -n {namespace} "$@" | grep .; }}"#,
             RESTORE_TIMEOUT.as_secs()

@@ -1,7 +1,7 @@
 //! Makes mistakes in `spec.backup` and its Secrets while the cluster runs.
 //!
-//! This scenario fails if an error names no field, a correction needs a restart, or a leader prepares its
-//! repository only at the start of its epoch.
+//! This scenario fails if an error message does not say what to correct, if a correction needs a restart, or
+//! if the leader does not set up a backup repository that changes during its epoch.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::{BACKUP_HEALTHY, SPEC_VALID};

@@ -1,7 +1,7 @@
 //! One cluster backs up to S3, Azure and GCS at once.
 //!
-//! This scenario fails if one repository waits for an unreachable one, WAL is removed before every repository
-//! has it, or a repository that is added later lacks the history file of the current timeline.
+//! The scenario checks that an unreachable repository does not delay the others, that WAL is kept until every
+//! repository has it, and that a repository added later gets the history file of the current timeline.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::BACKUP_HEALTHY;
@@ -16,8 +16,8 @@ use crate::world::E2eWorld;
 
 /// `only-for-tests` in Base64.
 const AZURE_KEY: &str = "b25seS1mb3ItdGVzdHM=";
-/// A script that signs a shared access signature for the Azure account, uses it to create the blob container
-/// `backups`, and prints it.
+/// A script that makes a shared access signature (SAS) for the Azure account, creates the blob container
+/// `backups` with it, and prints the SAS.
 const CREATE_CONTAINER: &str = r"
 const grant = {sp: 'rwdlac', ss: 'b', srt: 'sco', se: '2099-01-01T00:00:00Z', sv: '2019-12-12'};
 const signed = ['matriarch', grant.sp, grant.ss, grant.srt, '', grant.se, '', '', grant.sv, ''].join('\n');

@@ -2,7 +2,7 @@
 //! pgbench without it.
 //!
 //! Changes in the machine's speed must favor neither side. So the backups run in alternating order, and both
-//! pgbench runs happen at once. The two pods get equal CPU shares, and archiving uses its own pod's share.
+//! pgbench runs happen at once, in two pods with equal CPU shares. Archiving counts against its pod's share.
 
 use std::time::{Duration, Instant};
 
@@ -97,8 +97,8 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     Ok(())
 }
 
-/// Measures pairs of Matriarch's rate and the reference rate. Returns the cells of the table: the number of
-/// pairs, both medians, and the median, lowest and highest ratio.
+/// Measures Matriarch's rate and the reference rate `pairs` times. Returns cells for the results table: the
+/// number of pairs, the median of each rate, and the median, lowest and highest ratio of the two.
 async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64)>) -> Result<String> {
     let (mut our_rates, mut peer_rates, mut shares) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..pairs {

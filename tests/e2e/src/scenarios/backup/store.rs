@@ -61,7 +61,7 @@ pub(super) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
 }
 
 /// Starts a pod with the image `name`, and waits until it listens on port 7070. The entries of `secret` and a
-/// new certificate go into a Secret that is mounted as `/tls`. Returns the certificate of the authority.
+/// new certificate go into a Secret mounted as `/tls`. Returns the certificate of the issuing CA.
 pub(super) async fn start_server(
     world: &E2eWorld,
     namespace: &str,

@@ -1,4 +1,4 @@
-//! Restores to each kind of target, and mistakes in `bootstrap.restore`.
+//! Tests a restore to each kind of target, and that mistakes in `bootstrap.restore` are refused.
 //!
 //! Fails if a restore ignores its target, or a refusal does not say what can be restored.
 

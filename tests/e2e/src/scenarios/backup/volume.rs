@@ -1,4 +1,4 @@
-//! Backups on a volume: made, expired, restored from a stopped cluster, and kept when the cluster is deleted.
+//! Tests backups on a volume: creation, expiry, and restores after the cluster is stopped or deleted.
 
 use anyhow::Result;
 use api::conditions::types;

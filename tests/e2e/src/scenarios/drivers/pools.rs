@@ -12,7 +12,7 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 const POD: &str = "pools";
-/// Timeout for the first write of every pool. Five runtimes start at once on half a CPU.
+/// Timeout for the first write of every pool. Five language runtimes start at once on half a CPU.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the end of the programs that use the pools. They give up after three minutes.
 const END_TIMEOUT: Duration = Duration::from_secs(240);

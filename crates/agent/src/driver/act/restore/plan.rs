@@ -54,8 +54,8 @@ impl RestorePlan {
         parameters
     }
 
-    /// Whether the restore may be complete even if the archive ends before PostgreSQL finds the target. An
-    /// idle cluster archives nothing, so a time after the last commit is never found (B6).
+    /// Whether the restore can succeed although the archive ends before PostgreSQL finds the target. An idle
+    /// cluster archives nothing, so PostgreSQL never finds a target time after its last commit (B6).
     pub(super) fn may_end_with_the_archive(&self) -> bool {
         self.target.time.is_some() || self.target.lsn.is_some()
     }

@@ -110,14 +110,14 @@ async fn replay(
 ) -> anyhow::Result<Option<String>> {
     let mut parameters = vec![
         format!("restore_command={restore_command}"),
-        // `on` instead of `always`: replayed WAL is already archived, but the history file of the new
-        // timeline must be kept for the new archive.
+        // Not `always`, because replayed WAL is already archived. Not `off`, because the history file of the
+        // new timeline must be kept for the new cluster's archive.
         "archive_mode=on".to_owned(),
         // Accept no connections during replay: `start_errors()` reports why a server exited only if it never
-        // accepted one. With `off`, limits such as `max_connections` may also be lower than in the original
-        // cluster.
+        // accepted one. `off` also permits lower limits, such as `max_connections`, than the original cluster
+        // had.
         "hot_standby=off".to_owned(),
-        // Without workers, subscriptions cannot consume the original's changes, and extensions run no jobs.
+        // Without workers, no subscription takes the original cluster's changes, and no extension runs jobs.
         "max_worker_processes=0".to_owned(),
         // The log is searched for the English text of `TARGET_NOT_FOUND`.
         "lc_messages=C".to_owned(),
