@@ -116,7 +116,7 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
     /// The server's next transaction id at the time when this term's gate first opened. Writing this field is
-    /// called committing the epoch (§4 step 8).
+    /// called committing the epoch (§4 step 9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_xid: Option<u64>,
     /// The last terms, oldest first, at most [`HISTORY_KEPT`].

@@ -109,10 +109,10 @@ pub enum DatabasesError {
     CrashingExtension(String),
     /// Another role owns the schema and could plant objects there that an extension's script would use.
     #[error(
-        "the schema {schema:?} belongs to the role {owner:?}, who could harm an extension there; name another schema for the \
-         extension"
+        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; give that \
+         schema to the role postgres, or set the extension's field schema"
     )]
-    ForeignSchema { schema: &'static str, owner: String },
+    ForeignSchema { schema: String, owner: String },
     #[error("{}", describe_sql_error(.0))]
     Sql(#[from] SqlError),
 }

@@ -112,7 +112,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
         .as_array()
         .into_iter()
         .flatten()
-        .map(|it| json!({"name": it["name"], "role": it["role"], "state": it["state"], "ready": it["ready"]}))
+        .map(|it| json!({"name": it["name"], "role": it["role"]}))
         .collect();
     json!({
         "master": status["master"],

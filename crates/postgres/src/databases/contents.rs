@@ -3,8 +3,8 @@
 //! The session belongs to the superuser, so it must never run the owner's code. `GRANT` runs no user code. An
 //! extension that PostgreSQL marks as `trusted` is created with the owner's rights. Any other extension's
 //! script runs as the superuser and may use any object in its schema. That schema must therefore belong to
-//! the superuser; this is not checked if the resource (the PostgresDatabase) or the extension itself names
-//! the schema. Tested by `tests/servers/databases.rs`.
+//! the superuser; this is not checked if the resource (the PostgresDatabase) names the schema.
+//! Tested by `tests/servers/databases.rs`.
 
 use std::collections::BTreeMap;
 
@@ -137,10 +137,14 @@ async fn creation_statement(
     let owner: String = column(WHAT, row, 3)?;
     let schema = match (extension.schema.as_deref(), &fixed) {
         (Some(schema), _) => Some(schema),
-        (None, Some(_)) => None,
+        (None, Some(_)) if trusted => None,
+        (None, Some(fixed)) => {
+            ensure_superuser_schema(session, fixed).await?;
+            None
+        }
         (None, None) if trusted => Some(PUBLIC),
         (None, None) => {
-            ensure_extensions_schema(session).await?;
+            ensure_superuser_schema(session, EXTENSIONS).await?;
             Some(EXTENSIONS)
         }
     };
@@ -155,18 +159,23 @@ async fn creation_statement(
     }))
 }
 
-/// Creates the schema for untrusted extensions. All roles may use its objects; only superusers can add any.
-async fn ensure_extensions_schema(session: &Session) -> Result<(), DatabasesError> {
+/// Creates a schema for untrusted extensions, or checks that the superuser owns the existing one.
+async fn ensure_superuser_schema(session: &Session, name: &str) -> Result<(), DatabasesError> {
     const WHAT: &str = "find the schema of extensions";
     const QUERY: &str =
         "SELECT pg_get_userbyid(nspowner)::text FROM pg_namespace WHERE nspname = $1::text::name";
-    let rows = session.rows(WHAT, QUERY, &[&EXTENSIONS]).await?;
+    let rows = session.rows(WHAT, QUERY, &[&name]).await?;
     match rows.first().map(|row| column::<String>(WHAT, row, 0)).transpose()? {
         Some(owner) if owner == SUPERUSER => Ok(()),
-        Some(owner) => Err(DatabasesError::ForeignSchema { schema: EXTENSIONS, owner }),
+        Some(owner) => Err(DatabasesError::ForeignSchema { schema: name.to_owned(), owner }),
         None => {
-            let schema = quote_identifier(EXTENSIONS)?;
-            let make = format!("CREATE SCHEMA {schema}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC");
+            let schema = quote_identifier(name)?;
+            // An extension with a fixed schema grants the rights on that schema in its own script.
+            let make = if name == EXTENSIONS {
+                format!("CREATE SCHEMA {schema}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC")
+            } else {
+                format!("CREATE SCHEMA {schema}")
+            };
             Ok(session.batch("create the schema of extensions", &make).await?)
         }
     }

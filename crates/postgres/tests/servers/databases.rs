@@ -270,6 +270,27 @@ each_major!(a_foreign_schema_and_an_unknown_extension_are_refused, async |lab| {
     assert!(matches!(refused, Err(DatabasesError::NoExtension(_))), "{refused:?}");
 });
 
+each_major!(an_untrusted_extension_refuses_a_fixed_schema_of_the_databases_owner, async |lab| {
+    // The images have no such extension, and older versions cannot load one from another directory.
+    if lab.binaries.major() < 18 {
+        return;
+    }
+    let directory = lab.path().join("extension");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join("maps.control"), "default_version = '1'\nschema = maps\n").unwrap();
+    std::fs::write(directory.join("maps--1.sql"), "CREATE TABLE layers ();").unwrap();
+    let one = PgMember::primary(&lab, 1).await;
+    create_shop(&one.session().await).await;
+    let shop = one.session_in("shop").await;
+    shop.sql(&format!("SET extension_control_path = '{}'", lab.path().display())).await;
+    shop.sql("SET ROLE shop; CREATE SCHEMA maps; RESET ROLE").await;
+    let refused = ensure_contents(&shop, "d", "shop", &with_extension("maps")).await;
+    assert!(matches!(refused, Err(DatabasesError::ForeignSchema { .. })), "{refused:?}");
+    shop.sql("DROP SCHEMA maps").await;
+    ensure_contents(&shop, "d", "shop", &with_extension("maps")).await.unwrap();
+    shop.sql("SELECT FROM maps.layers").await;
+});
+
 each_major!(memberships_follow_the_resource_and_never_lead_to_a_superuser, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let session = one.session().await;

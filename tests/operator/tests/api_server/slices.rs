@@ -59,8 +59,12 @@ async fn members_choose_a_primary_before_the_operator_does_anything() {
     world.delete(&world::POD, "pg-0").await;
     world.edit("pg", json!({"postgres": {"parameters": {"work_mem": "8MB"}}})).await;
     wait_until_emptied(&world).await;
-    let writes = operator.traffic.writes();
-    let first = writes.iter().find(|write| write.at > deleted).map(|write| write.at - deleted).unwrap();
+    // A write is recorded when its response arrives, which may be after the test has seen its effect.
+    let first = wait::until("a recorded write", async || {
+        let writes = operator.traffic.writes();
+        writes.iter().find(|write| write.at > deleted).map(|write| write.at - deleted).ok_or("none")
+    })
+    .await;
     assert!(first > Duration::from_millis(1900), "the operator wrote already after {first:?}");
 }
 

@@ -1,6 +1,6 @@
 //! Decides which member restarts PostgreSQL next, for parameters that a reload cannot change.
 //!
-//! Members restart one at a time, while all others are ready: standbys first, from the highest ordinal, and
+//! Members restart one at a time, while all others are ready: standbys first, in reverse order of name, and
 //! the leader last. The leader restarts in place, which takes about a second. A switchover could not always
 //! avoid that restart: some parameters must be lowered on the primary before its standbys (P19).
 
