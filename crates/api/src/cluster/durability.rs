@@ -15,8 +15,8 @@ use crate::{
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Durability {
-    /// `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of WAL before
-    /// the primary's last known position, plus any later writes that an isolated primary acknowledged.
+    /// `quorum`: a failover loses no acknowledged write. `async`: the new primary may be up to `maxLag`
+    /// behind the old primary's last known WAL position, and writes beyond that position may be lost, too.
     #[serde(default)]
     pub mode: DurabilityMode,
 

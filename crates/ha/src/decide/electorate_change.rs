@@ -88,9 +88,9 @@ pub(super) fn members_flushed_to(
         .collect()
 }
 
-/// Whether the older electorates can be removed: the names of the newest are in effect, and a quorum of its
-/// members has flushed everything written before that. Before the gate first opens, these members only need
-/// to have flushed this term's first WAL record (I8).
+/// Whether the older electorates can be removed. The standby names must list the newest electorate, and a
+/// quorum of it must have flushed all WAL written before these names took effect. If the gate has not opened
+/// yet, flushing this epoch's first WAL record is enough (I8).
 fn newest_electorate_suffices(ctx: &DecisionContext<'_>, primary: &Primary) -> bool {
     let Some(newest) = ctx.record().current_electorate() else { return false };
     let names = names_for(newest);
@@ -131,9 +131,9 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     let wanted = wanted_electorate(ctx, primary, newest);
     if wanted != *newest {
         if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
-            // The previous change, from electorate A to B, is still setting its names. If the leader went
-            // back to A now, it would still see A's names and take that change for complete. It would then
-            // remove B from the record, just as B's names take effect.
+            // The change from electorate A to B is unfinished: B's names are not in effect yet. If the leader
+            // began a change back to A now, it would see A's old names and conclude that the change back was
+            // complete. It would remove B from the record just as B's names take effect.
             ctx.wait_for(Awaited::NamesInForce);
             return;
         }
@@ -149,8 +149,8 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
     change_mode(ctx, primary);
 }
 
-/// Changes between quorum and asynchronous mode, or renews the lease that replaces the quorum in asynchronous
-/// mode. The mode changes only while every electorate is empty.
+/// Switches between quorum and asynchronous mode, which is allowed only while every electorate is empty. In
+/// asynchronous mode, also renews the leader's time-limited authority (`lease_millis` in the record).
 fn change_mode(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let record = ctx.record();
     let lease_millis = asynchronous::lease_millis(ctx);
