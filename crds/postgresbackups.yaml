@@ -81,9 +81,7 @@ spec:
                 - name
                 type: object
               existing:
-                description: |-
-                  Name of a backup that is already in the repository and that this object represents. The operator
-                  creates such objects.
+                description: Name of the backup in the repository that this object represents. Set by the operator.
                 maxLength: 63
                 minLength: 1
                 type: string
@@ -94,9 +92,7 @@ spec:
                 type: string
               type:
                 default: incremental
-                description: |-
-                  The type of backup. As long as the repository has no full backup, a full one is made regardless of
-                  this field.
+                description: The type of backup. If the repository has no full backup yet, a full one is made instead.
                 enum:
                 - full
                 - differential

@@ -64,14 +64,12 @@ spec:
             description: 'The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.'
             properties:
               backup:
-                description: |-
-                  Archives the write-ahead log and makes backups. Adding or removing this field replaces every member's
-                  pod once.
+                description: Archives the write-ahead log and makes backups. Adding or removing this field replaces all pods once.
                 properties:
                   cloneFromSize:
                     description: |-
-                      A database of this size or more is cloned from a recent backup instead of from the leader; 10Gi when
-                      left out.
+                      If the database has at least this size, new members are cloned from a recent backup instead of from
+                      the leader. Defaults to 10Gi.
                     maxLength: 24
                     minLength: 1
                     type: string
@@ -85,13 +83,9 @@ spec:
                     - standby
                     type: string
                   repositories:
-                    description: |-
-                      Where the WAL archive and the backups are stored. Each repository gets the whole archive and its own
-                      backups.
+                    description: Where WAL and backups are stored. Each repository gets the whole WAL archive and its own backups.
                     items:
-                      description: |-
-                        A location for the WAL archive and backups. Several clusters can share it, because each uses its own
-                        directory.
+                      description: A location for the WAL archive and backups. Clusters can share it, because each has its own directory.
                       properties:
                         azure:
                           description: A container of Azure Blob Storage.
@@ -117,9 +111,8 @@ spec:
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
-                                GCS.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -172,9 +165,8 @@ spec:
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
-                                GCS.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -243,16 +235,13 @@ spec:
                               type: string
                             credentialsSecret:
                               description: |-
-                                Secret with the credentials. Its keys are `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY` for S3,
-                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` for Azure, and `key.json` of a service account for
-                                GCS.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, Azure
+                                `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`, and GCS a service account's `key.json`.
                               maxLength: 253
                               minLength: 1
                               type: string
                             endpoint:
-                              description: |-
-                                Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. The connection
-                                is encrypted.
+                              description: Host of the store, such as `s3.eu-central-1.amazonaws.com` or `minio.storage.svc:9000`. Uses HTTPS.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -325,9 +314,7 @@ spec:
                     description: Periodically restores the backups into a temporary cluster and checks the result.
                     properties:
                       cron:
-                        description: |-
-                          Minute, hour, day of month, month and day of week in UTC, such as `0 4 * * 0` (Sundays at 04:00), or
-                          `@weekly`.
+                        description: A cron expression with five fields in UTC, such as `0 4 * * 0` (Sundays at 04:00), or `@weekly`.
                         maxLength: 128
                         minLength: 1
                         type: string
@@ -355,12 +342,10 @@ spec:
                       a full backup on Sundays and an incremental one on all other days, at a time between 00:00 and 04:00
                       UTC that is derived from the cluster's UID.
                     items:
-                      description: A recurring backup. After missed runs, one backup is made as soon as the cluster has a leader again.
+                      description: A recurring backup. If runs were missed, one backup is made as soon as the cluster has a leader again.
                       properties:
                         cron:
-                          description: |-
-                            Minute, hour, day of month, month and day of week in UTC, such as `0 1 * * 0` for Sundays at 01:00, or
-                            `@daily`.
+                          description: A cron expression with five fields in UTC, such as `0 1 * * 0` (Sundays at 01:00), or `@daily`.
                           maxLength: 128
                           minLength: 1
                           type: string
@@ -481,8 +466,7 @@ spec:
                       sql:
                         description: |-
                           SQL files that run once, in this order, as superuser in the application's database, before clients can
-                          connect. If a statement fails, the cluster is not created; correct the file, and the bootstrap starts
-                          again.
+                          connect. If a statement fails, the cluster is not created until the file is corrected.
                         items:
                           description: A file with SQL, in the cluster's namespace.
                           properties:
@@ -546,8 +530,8 @@ spec:
                       rule: '!has(self.builtinLocale) || (has(self.localeProvider) && self.localeProvider == ''builtin'')'
                   restore:
                     description: |-
-                      Restores the data of another cluster from its backups. Takes precedence over `init`, which then only
-                      names the role and the database of the Secret `<cluster>-app`.
+                      Restores the data of another cluster from its backups. If set, `init` only names the role and the
+                      database for the Secret `<cluster>-app`.
                     properties:
                       backup:
                         description: The backup to start from, such as `20261224-150150F`. Defaults to the last backup before the target.
@@ -558,8 +542,8 @@ spec:
                       checks:
                         description: |-
                           Queries that must succeed before clients can connect, such as `select count(*) > 0 from orders`. Each
-                          runs in the application's database as its owner, in a read-only transaction, and must return one row
-                          whose first column is true.
+                          runs in the application's database as the database owner, in a read-only transaction, and must return
+                          one row whose first column is true.
                         items:
                           maxLength: 4096
                           minLength: 1
@@ -567,9 +551,7 @@ spec:
                         maxItems: 32
                         type: array
                       cluster:
-                        description: |-
-                          A PostgresCluster in this namespace whose backups are restored. The repositories are taken from its
-                          spec.
+                        description: The PostgresCluster in this namespace whose backups are restored. Its spec provides the repositories.
                         maxLength: 40
                         minLength: 1
                         pattern: ^[a-z][-a-z0-9]*$
@@ -584,8 +566,8 @@ spec:
                         type: string
                       repository:
                         description: |-
-                          Name of the repository, which must be in `spec.backup.repositories` with its `encryptionSecret`. With
-                          `cluster`, it is one of that cluster's repositories, by default the first.
+                          Name of the repository. With `cluster`, it names one of that cluster's repositories, by default the
+                          first. Without `cluster`, it must be listed in `spec.backup.repositories` with its `encryptionSecret`.
                         maxLength: 63
                         minLength: 1
                         type: string
@@ -617,8 +599,8 @@ spec:
                             type: string
                           timeline:
                             description: |-
-                              The timeline to follow. Defaults to the timeline on which the cluster continued. Choose an earlier one
-                              to recover transactions that a failover or a restore abandoned.
+                              The timeline to follow. Defaults to the one on which the source cluster continued. Choose an earlier
+                              one to recover transactions that a failover or a restore abandoned.
                             minimum: 1.0
                             type: integer
                           xid:
@@ -668,7 +650,7 @@ spec:
                     type: integer
                   maxLag:
                     default: 16Mi
-                    description: 'In mode `async`: how far behind the primary a standby may be to take over.'
+                    description: 'In mode `async`: how far a standby may lag behind the primary and still take over.'
                     maxLength: 24
                     minLength: 1
                     type: string
@@ -678,8 +660,8 @@ spec:
                   mode:
                     default: quorum
                     description: |-
-                      `quorum`: a failover loses no acknowledged write. `async`: it may lose up to `maxLag` of the WAL that
-                      was known to be written, plus any writes that an isolated primary acknowledged after that.
+                      `quorum`: a failover loses no acknowledged write. `async`: the new primary may be up to `maxLag`
+                      behind the old primary's last known WAL position, and writes beyond that position may be lost, too.
                     enum:
                     - quorum
                     - async
@@ -728,10 +710,10 @@ spec:
                     type: object
                   replaceAfter:
                     description: |-
-                      How long a member's pod may be unschedulable before its volume is given up and the member is cloned on
-                      another node. When left out, that never happens. A member whose Node is gone or tainted
-                      `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up while
-                      its data may be needed.
+                      How long a member's pod may be unschedulable before the operator gives up its volume and clones the
+                      member on another node. When left out, the operator waits forever. A member whose Node is gone or
+                      tainted `node.kubernetes.io/out-of-service` is replaced without this wait. A volume is never given up
+                      while its data may be needed.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -784,8 +766,9 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Whether to create the policy: only members and the operator reach port 8009, no pod reaches port 8007,
-                      and all other ports stay open. It is not created while another NetworkPolicy selects members.
+                      Whether to create the policy: only members and the operator reach port 8009 (and 8010, if standbys
+                      make backups), no pod reaches port 8007, and all other ports stay open. It is not created while
+                      another NetworkPolicy selects members.
                     type: boolean
                 type: object
               paused:
@@ -793,9 +776,7 @@ spec:
                 description: Stops the operator from changing the cluster. Elections continue.
                 type: boolean
               podTemplate:
-                description: |-
-                  A pod template that is merged over the generated one. It can add and replace values, but not remove
-                  any.
+                description: A pod template that is merged over the generated one. It can add and replace values, not remove them.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               postgres:
@@ -805,8 +786,8 @@ spec:
                   hba:
                     description: |-
                       Lines of `pg_hba.conf`. They come after the operator's own lines and before the default, which accepts
-                      password logins over TLS from anywhere. The first matching line applies. `local` lines are refused,
-                      because the Unix socket is reserved for the agent, and so are references to other files (`@file`). An
+                      password logins over TLS from anywhere. The first matching line applies. References to other files
+                      (`@file`) are refused. So are `local` lines, because the Unix socket is reserved for the agent. An
                       option can take its value from a Secret, such as `ldapbindpasswd=$(bind-password)`; see `hbaSecret`.
                     items:
                       maxLength: 512
@@ -837,9 +818,7 @@ spec:
                       minProperties: 1
                       pattern: ^[^\x00-\x1f]*$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: |-
-                      Parameters of `postgresql.conf`. Those that replication and failover depend on are reserved for the
-                      operator.
+                    description: Parameters of `postgresql.conf`, except those that replication and failover depend on.
                     maxProperties: 256
                     type: object
                   sharedPreloadLibraries:
@@ -853,9 +832,9 @@ spec:
                     type: array
                   superuserLogin:
                     description: |-
-                      Where the superuser `postgres` may log in from: `local`, only a member's own pod, or `network`, anywhere.
-                      When left out, new clusters use `local`. Clusters that were created before this field existed keep
-                      `network` and report that in the condition `SuperuserOverNetwork`.
+                      Where the superuser `postgres` may log in from: `local` (only a member's own pod) or `network` (anywhere).
+                      When left out, new clusters use `local`. Clusters that are older than this field keep `network` and report
+                      that in the condition `SuperuserOverNetwork`.
                     enum:
                     - local
                     - network
@@ -1623,7 +1602,7 @@ spec:
                     - message: 'storage.size: write a size of 256Mi or more, such as 10Gi'
                       rule: self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$') && !quantity(self).isLessThan(quantity('256Mi'))
                   storageClass:
-                    description: Storage class of the volumes. When left out, the cluster's default class.
+                    description: Storage class of the volumes. When left out, the default storage class of the Kubernetes cluster.
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
@@ -1638,8 +1617,8 @@ spec:
                 properties:
                   caSecret:
                     description: |-
-                      Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, as is usual with
-                      public authorities.
+                      Secret whose `ca.crt` has the root certificate. Needed if `secret` has no `ca.crt`, which is usual for
+                      certificates from a public authority.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -1650,9 +1629,7 @@ spec:
                     - name
                     type: object
                   secret:
-                    description: |-
-                      Secret with `tls.crt`, `tls.key` and `ca.crt`. A renewed certificate is used within a minute, without
-                      a restart.
+                    description: Secret with `tls.crt`, `tls.key` and `ca.crt`. Renewals take effect within a minute, without restart.
                     properties:
                       name:
                         description: Name of the Secret.
@@ -1695,9 +1672,7 @@ spec:
                     type: string
                 type: object
               version:
-                description: |-
-                  Major version of PostgreSQL, 15 to 19. When left out, the operator chooses its default once and keeps
-                  it.
+                description: Major version of PostgreSQL, 15 to 19. When left out, the operator picks its default and keeps it.
                 format: int32
                 maximum: 19.0
                 type: integer
@@ -1719,9 +1694,7 @@ spec:
                 description: The state of the WAL archive and of the backups. Written by the leading agent.
                 properties:
                   clusterUid:
-                    description: |-
-                      This cluster's directory in its repositories. To restore from it, set `bootstrap.restore.clusterUid`
-                      to this.
+                    description: This cluster's directory in its repositories. A restore names it in `bootstrap.restore.clusterUid`.
                     maxLength: 63
                     type: string
                   repositories:
@@ -1798,7 +1771,7 @@ spec:
                           maxItems: 256
                           type: array
                         failed:
-                          description: Backups that PostgresBackups requested and that failed.
+                          description: Failed backups that were requested by a PostgresBackup.
                           items:
                             description: A requested backup that failed.
                             properties:
@@ -1876,9 +1849,7 @@ spec:
                           format: date-time
                           type: string
                         restorableUntil:
-                          description: |-
-                            The latest time that can be restored, updated every five minutes. It does not advance while no client
-                            writes.
+                          description: The latest time that can be restored. It advances every five minutes, but only if clients write.
                           format: date-time
                           type: string
                         running:
@@ -2063,8 +2034,8 @@ spec:
                     type: string
                   lostBytes:
                     description: |-
-                      Bytes of acknowledged WAL that were lost: none in mode `quorum`; the known amount in mode `async` and
-                      after a forced promotion.
+                      Bytes of acknowledged WAL that were lost. In mode `quorum` none are lost. In mode `async` and after a
+                      forced promotion, this is the amount that is known to be lost.
                     format: int64
                     type: integer
                   reason:
@@ -2085,16 +2056,14 @@ spec:
                 maxLength: 63
                 type: string
               members:
-                description: |-
-                  The members as the leader sees them, at its last change of role or of membership. Written by the
-                  leading agent.
+                description: The members as of the last change of a role or of the membership. Written by the leading agent.
                 items:
                   description: One member as the leader sees it.
                   properties:
                     certificates:
                       description: |-
-                        Digest of the certificates and trusted authorities that the member uses. While an authority is being
-                        replaced, the operator waits until each member reports the digest of the published ones.
+                        Digest of the certificates and trusted authorities that the member uses. During a rotation of the
+                        authority, the operator waits until each member's digest matches the published certificates.
                       maxLength: 64
                       type: string
                     divergedWal:
@@ -2129,20 +2098,18 @@ spec:
                       format: int64
                       type: integer
                     parametersRefused:
-                      description: The error with which PostgreSQL refuses the wanted parameters. The last valid ones stay in effect.
+                      description: Why PostgreSQL refuses the requested parameters. The last valid parameters stay in effect.
                       maxLength: 1024
                       type: string
                     passwordsDiffer:
-                      description: |-
-                        Names each Secret of the cluster whose password does not work, why, and what to do. Only the leader
-                        reports it.
+                      description: Each Secret whose password does not work, with the cause and the remedy. Only the leader reports it.
                       maxLength: 1024
                       type: string
                     pendingRestart:
                       description: Whether changed parameters need a restart of PostgreSQL to take effect.
                       type: boolean
                     pool:
-                      description: Pool of the member.
+                      description: 'The pool of the member: the group of members that share its StatefulSet.'
                       maxLength: 63
                       type: string
                     problem:
@@ -2150,9 +2117,7 @@ spec:
                       maxLength: 1024
                       type: string
                     recovering:
-                      description: |-
-                        Whether a long replay, rewind or clone has advanced within the last minute. A roll-out waits for such
-                        a member.
+                      description: Whether a long replay, rewind or clone has advanced in the last minute. If so, a roll-out waits.
                       type: boolean
                     role:
                       description: The role of a member.
@@ -2229,7 +2194,7 @@ spec:
                 format: int32
                 type: integer
               restoreDrill:
-                description: The state of restore drills. The operator writes it separately from its other fields.
+                description: The state of restore drills. Written by the operator, under a separate field manager.
                 properties:
                   last:
                     description: The last drill that has ended.
@@ -2286,7 +2251,7 @@ spec:
                     type: object
                 type: object
               restored:
-                description: The end point of the restore that created this cluster. Written once, by the member that restored.
+                description: Where the restore that created this cluster ended. Written once, by the member that ran it.
                 properties:
                   lastCommit:
                     description: When the last transaction committed. Missing if there was none after the backup.

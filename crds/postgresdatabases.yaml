@@ -76,9 +76,7 @@ spec:
                 - Delete
                 type: string
               extensions:
-                description: |-
-                  Extensions in the database. List each one after those that it depends on. Extensions are never
-                  dropped.
+                description: Extensions in the database. List each one after its dependencies. Extensions are never dropped.
                 items:
                   description: A PostgreSQL extension.
                   properties:
@@ -100,9 +98,7 @@ spec:
                 maxItems: 64
                 type: array
               grants:
-                description: |-
-                  Privileges of other roles on the tables in the schema `public`, including tables that the owner
-                  creates later.
+                description: Privileges of other roles on the tables in the schema `public`, including the owner's future tables.
                 items:
                   description: The rights of one role on the tables of a database.
                   properties:
@@ -149,12 +145,10 @@ spec:
             - message: 'spec.name: cannot be changed; create another PostgresDatabase'
               rule: has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)
           status:
-            description: The operator reports here whether the role or database is in PostgreSQL.
+            description: Whether the role or database exists in PostgreSQL as specified. Written by the operator.
             properties:
               conditions:
-                description: |-
-                  Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
-                  Secret.
+                description: 'Conditions: `Ready`, and `PasswordsDiffer` if a role''s password may differ from that in its Secret.'
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -192,8 +186,8 @@ spec:
                 x-kubernetes-list-type: map
               reported:
                 description: |-
-                  Digest of the request that the conditions refer to. The conditions are kept until a new leader has
-                  checked the database.
+                  Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
+                  conditions until the new leader reports, unless the desired state has changed.
                 maxLength: 64
                 type: string
               secret:

@@ -50,8 +50,8 @@ spec:
             type: object
           spec:
             description: |-
-              A role in PostgreSQL. A role that may log in gets a Secret `<name>-login` with the same keys as
-              `<cluster>-app`.
+              A role in PostgreSQL. If it may log in, it gets a Secret `<name>-login`, which has the same keys as the
+              Secret `<cluster>-app`.
             properties:
               cluster:
                 description: The cluster that the role is in.
@@ -129,12 +129,10 @@ spec:
             - message: 'spec.name: cannot be changed; create another PostgresRole'
               rule: has(self.name) == has(oldSelf.name) && (!has(self.name) || self.name == oldSelf.name)
           status:
-            description: The operator reports here whether the role or database is in PostgreSQL.
+            description: Whether the role or database exists in PostgreSQL as specified. Written by the operator.
             properties:
               conditions:
-                description: |-
-                  Conditions: `Ready`, and `PasswordsDiffer` for a role whose password may differ from the one in its
-                  Secret.
+                description: 'Conditions: `Ready`, and `PasswordsDiffer` if a role''s password may differ from that in its Secret.'
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -172,8 +170,8 @@ spec:
                 x-kubernetes-list-type: map
               reported:
                 description: |-
-                  Digest of the request that the conditions refer to. The conditions are kept until a new leader has
-                  checked the database.
+                  Digest of the desired state that the conditions refer to. After a failover, the operator keeps the
+                  conditions until the new leader reports, unless the desired state has changed.
                 maxLength: 64
                 type: string
               secret:

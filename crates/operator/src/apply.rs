@@ -201,7 +201,7 @@ async fn write_objects(
         .chain([names::headless_service(&cluster.name)])
         .chain(repository.iter().map(|_| names::repository(&cluster.name)))
         .collect();
-    delete_renamed_services(calls, cluster, &services)
+    delete_unwanted_services(calls, cluster, &services)
         .await
         .map_err(ApplyError::failed_to("delete a Service that was renamed"))?;
 
@@ -306,7 +306,7 @@ async fn empty_stale_slices(calls: &Calls, observed: &ObservedCluster) -> Result
 
 /// Deletes the Services that the spec no longer names, and their EndpointSlices, which no agent updates. If
 /// one is the Service of the backup repository, that server's StatefulSet is deleted, too, but not its claim.
-async fn delete_renamed_services(
+async fn delete_unwanted_services(
     calls: &Calls,
     cluster: &ValidatedCluster,
     wanted: &BTreeSet<String>,

@@ -272,7 +272,7 @@ each_major!(a_foreign_schema_and_an_unknown_extension_are_refused, async |lab| {
 
 each_major!(an_untrusted_extension_refuses_a_fixed_schema_of_the_databases_owner, async |lab| {
     // The images have no such extension, and older versions cannot load one from another directory.
-    if lab.binaries.major() < 18 {
+    if lab.binaries.major() < postgres::Major(18) {
         return;
     }
     let directory = lab.path().join("extension");
