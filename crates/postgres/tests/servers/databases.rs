@@ -279,7 +279,7 @@ each_major!(an_untrusted_extension_refuses_a_fixed_schema_of_the_databases_owner
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(directory.join("maps.control"), "default_version = '1'\nschema = maps\n").unwrap();
     std::fs::write(directory.join("maps--1.sql"), "CREATE TABLE layers ();").unwrap();
-    let one = PgMember::primary(&lab, 1).await;
+    let one = alone(&lab).await;
     create_shop(&one.session().await).await;
     let shop = one.session_in("shop").await;
     shop.sql(&format!("SET extension_control_path = '{}'", lab.path().display())).await;

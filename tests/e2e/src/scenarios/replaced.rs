@@ -1,6 +1,6 @@
 //! A member whose node is gone for good is cloned again on another node (K14).
 //!
-//! Fails if the PersistentVolumeClaim pins the pod to the lost node forever, or is deleted while the node may
+//! Fails if the volume claim pins the pod to the lost node forever, or is deleted while the node may
 //! still return.
 
 use anyhow::{Context, Result, ensure};
