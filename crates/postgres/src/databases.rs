@@ -109,8 +109,8 @@ pub enum DatabasesError {
     CrashingExtension(String),
     /// Another role owns the schema and could plant objects there that an extension's script would use.
     #[error(
-        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; give that \
-         schema to the role postgres, or set the extension's field schema"
+        "the schema {schema:?} belongs to the role {owner:?}, who could abuse the extension's script; drop or \
+         rename that schema"
     )]
     ForeignSchema { schema: String, owner: String },
     #[error("{}", describe_sql_error(.0))]
