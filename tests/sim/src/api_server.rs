@@ -81,7 +81,7 @@ pub struct ApiServer {
     pub late: u64,
     /// Per mille of requests that a proxy repeats.
     pub repeats: u64,
-    /// Per mille of watch events that are delayed by seconds. Half of these never arrive.
+    /// This many of every 1000 watch events are disturbed: half are delayed by seconds, and half are lost.
     pub lags: u64,
     pub record: Record,
     /// The record's version, which counts all writes and restores.

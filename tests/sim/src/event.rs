@@ -63,7 +63,7 @@ pub enum Event {
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),
-    /// A slow disk finishes writing a copy of the record into the promise file.
+    /// A delayed disk write completes: the member has now stored its copy of the record.
     Kept { m: usize, agent: u64 },
     /// A human forces this member to lead.
     Asked { m: usize },

@@ -16,7 +16,7 @@ pub struct LocalTime {
 pub struct Clock {
     /// The true time of the last change of rate.
     real: u64,
-    /// What the boot-time clock showed at `real`.
+    /// The reading of the boot-time clock at the true time `real`.
     boot: u64,
     /// The rate of both clocks. At 1000 they are exact.
     permille: u64,

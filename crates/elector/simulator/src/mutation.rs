@@ -10,7 +10,7 @@ pub struct ElectionMutation {
     pub name: &'static str,
     /// The rules that the candidates follow.
     pub rules: Rules,
-    /// Which faults the simulation must inject to detect the mutation.
+    /// The simulation must inject this kind of faults to detect the mutation.
     pub kind: WorldKind,
     /// A leader keeps acting for the Lease's whole TTL after a renewal, without a margin for clocks that run
     /// at different rates.

@@ -1,4 +1,4 @@
-//! What a member does, unsafely, when a test switches off a safety rule of the protocol. Only tests and
+//! Implements the unsafe behaviour of a member when a test switches off a safety rule. Only tests and
 //! simulators compile this module.
 
 use super::context::{DecisionContext, names_for};

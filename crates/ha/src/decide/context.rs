@@ -1,4 +1,4 @@
-//! What all steps of a decision share: what the agent observes (the view), its memory, and the result so far.
+//! Holds the state that all steps of a decision share: the agent's view, its memory, and the result so far.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

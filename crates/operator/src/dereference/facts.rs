@@ -75,7 +75,7 @@ pub struct MemberFacts {
     pub terminating_for: Duration,
     /// No container other than init containers has run, so replacing the pod loses nothing.
     pub never_started: bool,
-    /// What keeps the pod from becoming ready.
+    /// The reason why the pod does not become ready, if one is known.
     pub obstacle: Option<PodObstacle>,
     pub age: Duration,
     /// How long the PostgreSQL container has been running while the pod is unready.

@@ -38,8 +38,8 @@ pub struct ObservedObjects {
     pub restore_source: Option<Box<api::PostgresCluster>>,
     /// The nodes on which members run, by name.
     pub nodes: BTreeMap<String, NodeLookup>,
-    /// For the claim of each unscheduled pod: the node label that ties its volume to one host, and the node
-    /// with that label. The label's value may differ from the node's name.
+    /// Maps the claim of each unscheduled pod to the node label that ties its volume to one host, and to the
+    /// node with that label. The label's value may differ from the node's name.
     pub hosts: BTreeMap<String, (VolumeHost, NodeLookup)>,
     /// The newest Kubernetes warning event for each pod that is missing or does not start, by pod name.
     pub warnings: BTreeMap<String, String>,

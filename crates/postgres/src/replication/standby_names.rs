@@ -1,4 +1,4 @@
-//! Changes `synchronous_standby_names` and proves that the new value is in effect (rule 7a, I7, P5).
+//! Changes `synchronous_standby_names` and proves that the new value is in effect (§4 step 7a, I7, P5).
 //!
 //! `SHOW` is no proof, because backends decide whether to wait by a flag in shared memory that only the
 //! checkpointer updates. The proof is a commit that is *seen* waiting. This proof is needed whenever commits

@@ -64,7 +64,7 @@ pub struct ObservedPrimary {
     /// The control file's timeline, which lags after a promotion until the first checkpoint (P22).
     pub control_timeline: Timeline,
     pub flushed: Lsn,
-    /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (rule 7a).
+    /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (§4 step 7a).
     pub names_shown: String,
     /// The number of client sessions, without the agent's.
     pub clients: i64,

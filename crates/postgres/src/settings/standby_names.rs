@@ -5,7 +5,7 @@
 
 use ha::Names;
 
-/// The placeholder: a standby name that no member has, so that commits wait forever (rule 7a).
+/// The placeholder: a standby name that no member has, so that commits wait forever (§4 step 7a).
 pub const NOBODY: &str = "matriarch_nobody";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,5 @@
 //! Tests that a new value of `synchronous_standby_names` counts as in effect only once a commit is seen
-//! waiting for a standby (P4, P5, rule 7a).
+//! waiting for a standby (P4, P5, §4 step 7a).
 
 use std::time::Duration;
 

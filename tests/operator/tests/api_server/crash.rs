@@ -25,7 +25,7 @@ const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);
 
-/// What the user does to the cluster while the operator crashes.
+/// The test crashes the operator while it carries out one of these changes by a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UserAction {
     Create,
