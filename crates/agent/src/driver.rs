@@ -67,7 +67,6 @@ use ha::{
 };
 use k8s_openapi::api::coordination::v1::Lease;
 use kubernetes::client::Origin;
-use kubernetes::record::RecordRead;
 use kubernetes::watch::Watch;
 use tokio::task::JoinHandle;
 
@@ -395,16 +394,14 @@ impl Driver {
     fn handle_swap_outcome(&mut self, outcome: Result<SwapOutcome, tokio::task::JoinError>) {
         self.swap = None;
         match outcome {
-            Ok(SwapOutcome::Won { token, read, asked_at }) => {
+            Ok(SwapOutcome::Won { token, written }) => {
                 let epoch = self.context.record.get().record().map(|before| before.epoch);
                 if epoch != Some(token.epoch()) {
                     self.status.metrics().count_won_election();
                 }
-                if let RecordRead::Known(now) = read.as_ref() {
-                    self.log.wrote(now.record());
-                    self.memory.wrote(now.record());
-                }
-                self.context.record.store_read(*read, asked_at);
+                self.log.wrote(written.snapshot.record());
+                self.memory.wrote(written.snapshot.record());
+                self.context.record.store_written(*written);
                 tracing::info!(epoch = %token.epoch(), timeline = %token.timeline(), "won the record");
                 self.keep_token(token);
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha::{FenceToken, Instant, Record, RecordView, Swap};
 use kubernetes::record::{RecordRead, RecordSnapshot, RecordStore, Swapped};
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard, watch};
 
 use crate::clock;
 
@@ -26,7 +26,7 @@ struct SharedRecordState {
     store: RecordStore,
     state: watch::Sender<KnownRecord>,
     /// Held during each read and swap, so that the newest answer is stored last.
-    request_lock: Mutex<()>,
+    request_lock: Arc<Mutex<()>>,
     read_requested: Notify,
     interval: watch::Sender<Duration>,
 }
@@ -53,17 +53,21 @@ impl KnownRecord {
 
 #[derive(Debug)]
 pub(crate) enum SwapOutcome {
-    /// The caller must store both the token and the record ([`RecordClient::store_read`]) before the next
+    /// The caller must store both the token and the record ([`RecordClient::store_written`]) before the next
     /// decision. Given the record alone, the protocol would assume that an earlier agent process had won.
-    Won {
-        token: FenceToken,
-        /// The record as it was written.
-        read: Box<RecordRead>,
-        /// The time just before the request was sent.
-        asked_at: Instant,
-    },
+    Won { token: FenceToken, written: Box<WrittenRecord> },
     /// The swap did not take place, or its outcome is unknown. The next view shows the current record.
     NotWon { why: String },
+}
+
+/// The record as a won swap wrote it.
+#[derive(Debug)]
+pub(crate) struct WrittenRecord {
+    pub(crate) snapshot: RecordSnapshot,
+    /// The time just before the request was sent.
+    asked_at: Instant,
+    /// Blocks reads until this record is stored. Otherwise it could overwrite the result of a later read.
+    _request_lock: OwnedMutexGuard<()>,
 }
 
 impl RecordClient {
@@ -74,7 +78,7 @@ impl RecordClient {
         Self(Arc::new(SharedRecordState {
             store,
             state,
-            request_lock: Mutex::new(()),
+            request_lock: Arc::default(),
             read_requested: Notify::new(),
             interval,
         }))
@@ -130,7 +134,7 @@ impl RecordClient {
 
     /// Attempts this compare-and-swap, and finds out whether it took place.
     pub(crate) async fn swap(&self, swap: Swap) -> SwapOutcome {
-        let _lock = self.0.request_lock.lock().await;
+        let lock = Arc::clone(&self.0.request_lock).lock_owned().await;
         let Some(snapshot) = self.get().snapshot.filter(|snapshot| *snapshot.version() == swap.expect) else {
             return SwapOutcome::NotWon { why: "the record has changed since the decision".to_owned() };
         };
@@ -145,9 +149,9 @@ impl RecordClient {
             // and reports a win.
             match self.0.store.swap(&snapshot, &swap.record).await {
                 Swapped::Won(now) => {
-                    let version = now.version().clone();
-                    let read = Box::new(RecordRead::Known(now));
-                    return SwapOutcome::Won { token: swap.won(version), read, asked_at };
+                    let token = swap.won(now.version().clone());
+                    let written = Box::new(WrittenRecord { snapshot: now, asked_at, _request_lock: lock });
+                    return SwapOutcome::Won { token, written };
                 }
                 Swapped::Lost(read) => {
                     self.store_read(read, asked_at);
@@ -176,8 +180,12 @@ impl RecordClient {
         }
     }
 
+    pub(crate) fn store_written(&self, written: WrittenRecord) {
+        self.store_read(RecordRead::Known(written.snapshot), written.asked_at);
+    }
+
     /// Stores the result of a read or a swap. After an error, the last snapshot and its timestamps stay.
-    pub(crate) fn store_read(&self, read: RecordRead, asked_at: Instant) {
+    fn store_read(&self, read: RecordRead, asked_at: Instant) {
         self.0.state.send_if_modified(|state| {
             let next = match read {
                 RecordRead::Known(snapshot) => {
@@ -199,5 +207,45 @@ impl RecordClient {
             *state = next;
             differs
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use axum::http::{Request, Response};
+    use ha::{Epoch, Purpose, Version};
+    use kube::{api::ObjectMeta, client::Body};
+
+    use super::*;
+    use crate::driver::fixtures::record;
+
+    /// Answers the n-th request with a Lease whose version and epoch are n.
+    fn client_of_changing_lease() -> RecordClient {
+        let requests = AtomicU64::new(1);
+        let service = tower::service_fn(move |_: Request<Body>| {
+            let number = requests.fetch_add(1, Ordering::Relaxed);
+            let (uid, resource_version) = (Some("lease".to_owned()), Some(number.to_string()));
+            let metadata = ObjectMeta { uid, resource_version, ..ObjectMeta::default() };
+            let lease = kubernetes::record::build_lease(metadata, &record(0, number)).unwrap();
+            std::future::ready(Response::builder().body(Body::from(serde_json::to_vec(&lease).unwrap())))
+        });
+        let calls = kubernetes::Calls::new(kube::Client::new(service, "shop"), Duration::from_secs(1));
+        RecordClient::new(RecordStore::new(calls, "shop", "pg"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_won_swap_does_not_overwrite_a_later_read() {
+        let client = client_of_changing_lease();
+        client.read_now().await.unwrap();
+        let swap = Swap { expect: Version("1".into()), record: record(0, 2).into(), purpose: Purpose::Win };
+        let SwapOutcome::Won { written, .. } = client.swap(swap).await else { unreachable!() };
+        let store_late = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            client.store_written(*written);
+        };
+        tokio::join!(client.read_now(), store_late);
+        assert_eq!(client.get().record().unwrap().epoch, Epoch(3));
     }
 }
