@@ -184,6 +184,9 @@ impl Driver {
         self.switchover_checkpoints.hide_leave_request(&self.context, &mut view);
         self.pod_termination.observe_route(&view, now);
         self.context.route_drain.observe(self.routes.points_here(), leads(&view), now);
+        if matches!(view.postgres, Postgres::Primary(_)) {
+            self.context.route_drain.observe_primary();
+        }
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
         // To rebuild a lost record, the operator asks each member for the newest record that it knows. A swap

@@ -35,9 +35,8 @@ struct DrainState {
     was_leader: bool,
     /// Since when the record names another leader.
     other_leader_since: Option<Instant>,
-    /// While no other member leads: the times of the first and the latest call of `keeps_gate_closed`. A gap
-    /// of `MAX_CLOSED_WITHOUT_LEADER` between two calls resets both.
-    closed_without_leader: Option<(Instant, Instant)>,
+    /// Since when this member has been a standby while no other member leads.
+    without_leader_since: Option<Instant>,
 }
 
 impl RouteDrain {
@@ -55,9 +54,15 @@ impl RouteDrain {
             Some(true) => (state.was_leader, state.other_leader_since) = (true, None),
             Some(false) => {
                 state.other_leader_since.get_or_insert(now);
+                state.without_leader_since = None;
             }
             None => {}
         }
+    }
+
+    /// Call this while PostgreSQL is a primary, so that its next failure gets the full timeout again.
+    pub(crate) fn observe_primary(&self) {
+        self.lock().without_leader_since = None;
     }
 
     /// Whether this member must keep its gate closed as a standby.
@@ -65,11 +70,7 @@ impl RouteDrain {
         let mut state = self.lock();
         let may_be_here = state.here.unwrap_or(state.was_leader);
         let Some(since) = state.other_leader_since else {
-            let (since, _) = state
-                .closed_without_leader
-                .filter(|(_, asked)| now.since(*asked) < MAX_CLOSED_WITHOUT_LEADER)
-                .unwrap_or((now, now));
-            state.closed_without_leader = Some((since, now));
+            let since = *state.without_leader_since.get_or_insert(now);
             return may_be_here && now.since(since) < MAX_CLOSED_WITHOUT_LEADER;
         };
         if may_be_here {
@@ -118,6 +119,8 @@ mod tests {
         assert!(drain.keeps_gate_closed(millis(16_000)));
         assert!(drain.keeps_gate_closed(millis(30_999)));
         assert!(!drain.keeps_gate_closed(millis(31_000)));
+        drain.observe_primary();
+        assert!(drain.keeps_gate_closed(millis(40_000)), "a second failure starts a new timeout");
     }
 
     #[test]
