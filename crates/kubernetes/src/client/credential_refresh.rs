@@ -168,7 +168,7 @@ fn error_with_source(error: &ClientError) -> String {
 }
 
 /// The resources that metrics count by name. All others count as `other`.
-const RESOURCES: [&str; 17] = [
+const RESOURCES: [&str; 20] = [
     "configmaps",
     "endpointslices",
     "events",
@@ -179,7 +179,10 @@ const RESOURCES: [&str; 17] = [
     "persistentvolumes",
     "poddisruptionbudgets",
     "pods",
+    "postgresbackups",
     "postgresclusters",
+    "postgresdatabases",
+    "postgresroles",
     "rolebindings",
     "roles",
     "secrets",
@@ -344,6 +347,8 @@ mod tests {
             classify(Method::POST, "/apis/events.k8s.io/v1/namespaces/a/events"),
             ("create", "events")
         );
+        let backups = "/apis/matriarch.dev/v1alpha1/postgresbackups";
+        assert_eq!(classify(Method::GET, backups), ("list", "postgresbackups"));
         assert_eq!(classify(Method::GET, "/version"), ("list", "other"));
     }
 }
