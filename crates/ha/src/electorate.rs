@@ -58,6 +58,7 @@ impl Electorate {
 
 /// Whether the sealed members satisfy every electorate of a record (I4). A record without electorates is
 /// never satisfied, because it does not say which members hold the commits.
+#[cfg(any(test, feature = "switchable-rules"))]
 pub fn satisfied(electorates: &[Electorate], sealed: &BTreeSet<MemberId>) -> bool {
     !electorates.is_empty() && electorates.iter().all(|e| e.satisfied_by(sealed))
 }

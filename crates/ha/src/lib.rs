@@ -32,7 +32,9 @@ pub use action::{Action, FenceToken, Purpose, RouteAction, ServerAction, ServerA
 pub use announcement::{Announcement, Condition, Echo, SealReport};
 pub use decide::{decide, names_for};
 pub use decision::{Decision, Reason, Refusal};
-pub use electorate::{Electorate, satisfied};
+pub use electorate::Electorate;
+#[cfg(any(test, feature = "switchable-rules"))]
+pub use electorate::satisfied;
 pub use lost_record::{Kept, NotRebuilt};
 pub use memory::Memory;
 pub use promise::{Bootstrap, Promise};
