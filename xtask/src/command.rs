@@ -41,10 +41,7 @@ pub(crate) fn run(label: &str, mut command: Command) -> Result<()> {
     let status = loop {
         match lines.recv_timeout(REDRAW_INTERVAL) {
             Ok(line) if line.is_empty() => {}
-            Ok(line) => {
-                push_to_tail(&mut tail, line);
-                continue;
-            }
+            Ok(line) => push_to_tail(&mut tail, line),
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             // The output is closed and the program will exit soon. Sleep to avoid a busy loop until then.
             Err(mpsc::RecvTimeoutError::Disconnected) => thread::sleep(Duration::from_millis(20)),
