@@ -1,8 +1,8 @@
 //! Compares the contents of the database with the test client's logs of attempted writes.
 //!
-//! An acknowledged write must exist exactly once, a refused one must be absent, and an unknown one may be
-//! present or absent. A row without a logged attempt is a phantom (S2). Each check is a pure function, with a
-//! test in which it finds a violation.
+//! An acknowledged write must exist exactly once. A refused write must be absent. A write with an unknown
+//! outcome may be present or absent. A row without a logged attempt is a violation, called a phantom (S2).
+//! Each check is a pure function, and has a test in which it finds a violation.
 
 pub(crate) mod appends;
 pub(crate) mod deletes;
@@ -28,9 +28,9 @@ pub(crate) struct Verdict {
     pub(crate) lost: u64,
     /// Attempts that are stored more than once.
     pub(crate) duplicated: u64,
-    /// Rows with the wrong content, or that exist although they were refused, deleted or never attempted.
+    /// Rows that have wrong content, or that exist although they were refused, deleted or never attempted.
     pub(crate) phantom: u64,
-    /// The phantoms that were refused, or that reappeared after their deletion.
+    /// The `phantom` rows whose write was refused, or that reappeared after their deletion.
     pub(crate) resurrected: u64,
     /// Acknowledged attempts whose effect was found.
     pub(crate) found: u64,
@@ -38,17 +38,17 @@ pub(crate) struct Verdict {
     pub(crate) unknown_present: u64,
     /// Attempts with an unknown outcome that did not take effect.
     pub(crate) unknown_absent: u64,
-    /// Appends that began after another append was acknowledged, yet come before it in their list.
+    /// Appends that are out of order: B precedes A in a list, although A was acknowledged before B began.
     pub(crate) reordered: u64,
-    /// Appends whose position differs from the acknowledged one.
+    /// Appends that are stored at a different position than the server reported to the writer.
     pub(crate) moved: u64,
-    /// List positions that hold no append or several, counted over all writers.
+    /// List positions that hold no append or more than one. The count covers the appends of all writers.
     pub(crate) holes: u64,
-    /// Balances that do not match the stored transfers. A wrong total counts too.
+    /// Balances that do not match the stored transfers. A wrong total and missing accounts each add 1.
     pub(crate) unbalanced: u64,
-    /// Writes that a member acknowledged after another member had acknowledged one on a later timeline.
+    /// Acknowledged writes that began after the first acknowledgment on a later timeline.
     pub(crate) stale: u64,
-    /// The time from the first acknowledgment on the later timeline to the last stale one.
+    /// The time from the first acknowledgment on a later timeline to the last `stale` acknowledgment.
     pub(crate) stale_ms: u64,
     /// The first violations, each with its kind and attempt number.
     pub(crate) examples: Vec<String>,
@@ -88,7 +88,7 @@ impl Verdict {
         self.note(what, n);
     }
 
-    /// Records duplicated rows and rows without a logged attempt. `rows` maps attempt numbers to counts.
+    /// Records duplicated rows and rows without a logged attempt. `rows` maps attempt numbers to row counts.
     fn note_rows(
         &mut self,
         rows: &BTreeMap<i64, i64>,
@@ -114,9 +114,9 @@ fn outcomes_by_number(attempts: &[LoggedAttempt]) -> (BTreeMap<i64, AttemptOutco
     (outcomes, next)
 }
 
-/// Compares a log of single rows with the database. `rows` maps attempt numbers to counts.
+/// Compares a writer's attempts with the database. `rows` maps attempt numbers to row counts.
 ///
-/// The row after the last logged attempt may exist, because it may have been in flight when the log ended.
+/// One more attempt may have been in flight when the log ended, so its row is allowed to exist.
 pub(crate) fn compare(attempts: &[LoggedAttempt], rows: &BTreeMap<i64, i64>) -> Verdict {
     let mut verdict = Verdict::default();
     let (outcomes, in_flight) = outcomes_by_number(attempts);

@@ -1,9 +1,9 @@
 //! The test client's workloads and their SQL statements.
 //!
-//! Every write attempt inserts a row with the writer's name and the attempt's number, so the subcommand
-//! `check` can later find out whether it took effect. These two columns have no unique constraint on purpose,
-//! so that duplicates show. Every insert returns the server's address and timeline. An attempt's number
-//! determines its data, so the check knows what to expect.
+//! Every write attempt inserts a row with the writer's name and the attempt's number. The subcommand `check`
+//! later looks for that row to see whether the attempt took effect. The name and number deliberately have no
+//! unique constraint, so that duplicates can be detected. Every insert returns the server's address and
+//! timeline. An attempt's data is computed from its number, so `check` knows what to expect.
 
 mod prepare;
 
@@ -76,7 +76,7 @@ impl WriterStatements {
             Isolation::Serializable => "SERIALIZABLE",
         };
         Self {
-            // A client that is cut off in a transaction must not keep its locks until TCP times out.
+            // Without this timeout, a client that is cut off would keep its locks until TCP times out.
             begin: format!(
                 "BEGIN ISOLATION LEVEL {level}; SET LOCAL idle_in_transaction_session_timeout = '5s'"
             ),

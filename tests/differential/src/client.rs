@@ -1,7 +1,8 @@
-//! A client with one transaction.
+//! A database client that runs a single transaction and tracks its outcome.
 //!
-//! The client learns the outcome of its commit only from the server's response, a warning about a canceled
-//! wait (P2), or a lost connection. A lost connection must never count as a refusal.
+//! The client learns the outcome of its commit only from the connection. The server may report success, or
+//! warn that the wait for standbys was canceled (P2). The connection may also be lost, which must never count
+//! as a refused commit.
 
 use std::future::poll_fn;
 use std::path::Path;
@@ -86,7 +87,8 @@ impl TransactionClient {
         Ok(())
     }
 
-    /// The transaction's outcome, or `None` if not yet known. `waits` means the backend waits for standbys.
+    /// The transaction's outcome, or `None` if it is not yet known. The caller sets `waits` if this client's
+    /// backend is waiting for standbys.
     pub(crate) fn outcome(&self, waits: bool) -> Option<Outcome> {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
         match reply.answer {

@@ -18,8 +18,8 @@ use crate::plan::OperationPlan;
 use crate::real_servers::{self, RealServers};
 use crate::server::STEP_TIMEOUT;
 
-/// The timeout while shrinking a plan or testing a deliberately wrong model. It can be short, because
-/// reporting a difference too early does little harm there.
+/// The timeout that applies while shrinking a plan or testing a deliberately wrong model. It can be short: in
+/// those two cases, it does little harm to mistake a slow server for a difference.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Runs plans on one major version of PostgreSQL. All servers start from a copy of `template`.
@@ -87,7 +87,8 @@ impl Comparison {
         Ok(self.run_within(plan, SHORT_TIMEOUT, &|_| ()).await?.is_some())
     }
 
-    /// Removes operations that the difference does not need. Returns the shortest plan and its difference.
+    /// Removes as many operations as possible while the plan still shows a difference. Returns the shortened
+    /// plan and its difference.
     pub async fn shrink(&self, plan: &OperationPlan, found: String) -> Result<(OperationPlan, String)> {
         let (mut plan, mut found) = (plan.clone(), found);
         let until = Instant::now() + Duration::from_secs(300);
@@ -139,12 +140,13 @@ pub(crate) fn differences(model: &Model, observed: &RealState) -> String {
         let mut seen = seen.clone();
         let nothing = BTreeSet::new();
         let mut expected = model.expected_state(m, seen.as_ref().map_or(&nothing, |seen| &seen.rows));
-        // Ignore frozen standbys: the primary drops them at an unpredictable time.
+        // Ignore frozen standbys, because the primary closes their connections at an unpredictable time.
         let frozen = |standby: &usize| servers.is_frozen(*standby);
         expected.flushed.retain(|standby, _| !frozen(standby));
         if let Some(seen) = &mut seen {
             seen.flushed.retain(|standby, _| !frozen(standby));
-            // Ignore a diverged standby's stream: it reports `streaming` for an unpredictable time (P12).
+            // A standby that has diverged from its upstream cannot stream. Ignore its stream, because it may
+            // still report `streaming` for an unpredictable time (P12).
             if expected.streams_from.is_none() && model.follows_other_branch(m) {
                 seen.streams_from = None;
             }

@@ -107,8 +107,9 @@ impl RealServers {
                 let mut words = line.split('\t');
                 let parent = words.next().context("no timeline")?.parse()?;
                 let end = parse_lsn(words.next().context("no position")?).context("no position")?;
-                // History files are written before a promotion to make it skip timelines. Ignore a skipped
-                // timeline, which ends where it begins: whether the history lists it depends on timing.
+                // The test makes some promotions skip timelines, by writing history files beforehand. A
+                // skipped timeline ends where it begins. Ignore it, because timing decides whether the
+                // history lists it.
                 if begin.replace(end) == Some(end) {
                     continue;
                 }
@@ -120,7 +121,8 @@ impl RealServers {
         Ok(seen)
     }
 
-    /// Records how many of the table rows in server `m`'s WAL each of its standbys has flushed.
+    /// Records how many table rows each standby of server `m` has flushed. Counts the rows that are visible
+    /// on `m`, and the rows whose commit is still waiting for standbys.
     fn record_flushed(
         &self,
         m: usize,

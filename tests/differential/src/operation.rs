@@ -1,9 +1,12 @@
-//! The operations that the test applies both to real servers and to the simulator's model of PostgreSQL, and
-//! their effect on the model.
+//! Defines the operations that the test applies both to real servers and to the simulator's model of
+//! PostgreSQL. Also applies them to the model.
 //!
-//! [`Model::allows`] and [`Model::is_sound`] exclude cases that no agent causes and that PostgreSQL leaves
-//! undefined: streaming between servers whose WAL differs on the same timeline (I11), starting a standby that
-//! has fetched the history file of another branch (P12), and cascading standbys.
+//! [`Model::allows`] and [`Model::is_sound`] exclude these cases, which no agent causes and which PostgreSQL
+//! leaves undefined:
+//!
+//! - streaming between servers whose WAL differs on the same timeline (I11);
+//! - starting a standby that has fetched the history file of a timeline from which it has diverged (P12);
+//! - cascading standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,7 +57,8 @@ pub enum Operation {
     Cut { a: usize, b: usize },
     /// Restores the link between two servers.
     Mend { a: usize, b: usize },
-    /// Promotes a standby. History files written beforehand make it skip `above` timeline numbers (P11).
+    /// Promotes a standby. The test first writes history files, so that the promotion skips `above` timeline
+    /// numbers (P11).
     Promote { m: usize, above: u32, names: WantedNames },
     /// Runs `pg_rewind`.
     Rewind { m: usize, from: usize },
@@ -122,14 +126,15 @@ pub struct Model {
     pub servers: ModelServers,
     /// Servers that were rewound or cloned and not started since. They must start as streaming standbys.
     fresh: BTreeSet<usize>,
-    /// Standbys that have tried to stream from another branch, and so have fetched its history file (P12).
+    /// Standbys that have tried to stream from a primary from which they had diverged. They have fetched that
+    /// primary's history file (P12).
     strayed: BTreeSet<usize>,
-    /// Servers that have been a primary since their last rewind or clone. Their WAL may contain records of
-    /// background processes, which the model does not simulate.
+    /// Servers that have been a primary since their last rewind or clone. Their real WAL may contain records
+    /// from background processes, which the model does not simulate.
     led: BTreeSet<usize>,
     /// The rows whose commit has ever waited for standbys.
     waited: BTreeSet<u32>,
-    /// For each standby, the content of `waited` when it last started.
+    /// For each standby, the content of `waited` at the standby's last start.
     waited_at_start: BTreeMap<usize, BTreeSet<u32>>,
 }
 
@@ -168,7 +173,8 @@ impl Model {
             Operation::Cancel { row } | Operation::Terminate { row } => {
                 servers.outcome(*row) == Some(Outcome::Waits)
             }
-            // Waiting commits are released only when a standby reports, and a frozen standby does not report.
+            // After the change, waiting commits are released only when a standby reports its position. A
+            // frozen standby sends no reports.
             Operation::Names { on, names: wanted } => {
                 is(*on, Doing::Primary) && names(*on, wanted) && !has_frozen_standby(*on)
             }
@@ -179,8 +185,8 @@ impl Model {
                     && names(*m, wanted)
                     && !self.fresh.contains(m)
                     && !self.strayed.contains(m)
-                    // The control file must show the WAL's last timeline. If it lags behind a timeline
-                    // switch, the timeline of the next start depends on page flushes.
+                    // The control file must show the WAL's last timeline. If it still shows an older
+                    // timeline, the server may start on either one, depending on which pages were flushed.
                     && servers.data(*m).is_some_and(|data| data.control == data.wal.timeline().0)
             }
             Operation::StartStandby { m, of: None } => {
@@ -189,7 +195,8 @@ impl Model {
             Operation::StartStandby { m, of: Some(of) } => {
                 is(*m, Doing::Down)
                     && is(*of, Doing::Primary)
-                    // To become consistent, a fresh copy may need WAL that its source had not flushed.
+                    // A rewound or cloned server must be able to reach its upstream. To become consistent, it
+                    // may need WAL that its source had not yet flushed during the copy.
                     && (!self.fresh.contains(m) || servers.linked(*m, *of))
                     && !servers.diverges(*m, *of)
                     && !self.strayed.contains(m)
@@ -213,9 +220,9 @@ impl Model {
                 m != from
                     && is(*m, Doing::Down)
                     && is(*from, Doing::Primary)
-                    // Rewind only to a higher timeline, since a later leader always has one. A rewind to a
-                    // lower timeline leaves a segment of the higher timeline behind, which an agent would
-                    // mistake for unreplayed WAL (§4 step 5).
+                    // The source must be on a higher timeline, as a later leader always is. Otherwise the
+                    // rewind would leave a segment of `m`'s higher timeline behind. An agent would mistake
+                    // that segment for unreplayed WAL (§4 step 5).
                     && control(*m) < control(*from)
                     // A server whose WAL ends before the fork needs no rewind. Exclude it, because
                     // `pg_rewind` would first run crash recovery on it, which writes a checkpoint.
@@ -228,11 +235,12 @@ impl Model {
             Operation::Clone { m, from } => m != from && is(*m, Doing::Down) && is(*from, Doing::Primary),
             Operation::Pause { m } => is(*m, Doing::Standby) && !servers.is_paused(*m),
             Operation::Resume { m } => is(*m, Doing::Standby) && servers.is_paused(*m),
-            // Only hand-written sequences suspend the checkpointer. In a random sequence, a later operation
-            // that needs a checkpoint would hang.
+            // Only the fixed sequences in `directed.rs` suspend the checkpointer. In a random sequence, a
+            // later operation that needs a checkpoint would hang.
             Operation::Hold { .. } | Operation::Release { .. } => false,
-            // Freeze one standby at a time: a thaw advances the model's time, which may end another frozen
-            // standby's stream. Do not freeze a paused standby, because it would not reconnect.
+            // Freeze only one standby at a time. `Thaw` advances the model's clock, which could make the
+            // stream of a second frozen standby time out. Do not freeze a paused standby, because it would
+            // not reconnect after losing its stream.
             Operation::Freeze { m } => {
                 is(*m, Doing::Standby)
                     && !servers.is_paused(*m)
@@ -259,7 +267,7 @@ impl Model {
         }
     }
 
-    /// Applies the operation and lets the model settle.
+    /// Applies the operation and runs the model until its state is stable.
     pub fn apply(&mut self, operation: &Operation) {
         match operation {
             Operation::Write { row, on, weak } => {
@@ -317,12 +325,11 @@ impl Model {
         self.strayed.remove(&m);
     }
 
-    /// Returns the expected state of server `m`, given the rows that were `read` from the real one.
+    /// Returns the expected state of server `m`. `read` holds the rows that were read from the real server.
     ///
-    /// A standby starts from a checkpoint. A commit that was waiting for standbys during that checkpoint may
-    /// stay invisible on the standby: the checkpoint's list of running transactions ends before the commit,
-    /// so the row appears only after another transaction has ended. Such a row may therefore be missing from
-    /// `read`.
+    /// Some rows are allowed to be missing from `read`. A standby starts from a checkpoint, which lists the
+    /// running transactions. A commit that was waiting for standbys during that checkpoint is listed as
+    /// running. Its row may then stay invisible on the standby until another transaction has ended.
     pub fn expected_state(&self, m: usize, read: &BTreeSet<u32>) -> ServerObservation {
         let seen = self.servers.seen(m);
         let waited_at_start = self.waited_at_start.get(&m).filter(|_| seen.doing == Doing::Standby);
@@ -342,7 +349,7 @@ impl Model {
         (self.servers.doing(p) == Doing::Primary && self.servers.linked(m, p)).then_some(p)
     }
 
-    /// False if a standby is about to stream from a primary whose WAL differs from its own on one timeline.
+    /// False if a standby is about to stream from a primary, and their WAL differs on the same timeline.
     pub fn is_sound(&self) -> bool {
         (0..self.servers.count()).all(|m| {
             let Some(p) = self.servers.upstream(m).filter(|p| self.servers.doing(*p) == Doing::Primary)

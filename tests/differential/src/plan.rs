@@ -1,8 +1,9 @@
 //! Generates plans: random sequences of operations that are applied both to real PostgreSQL servers and to
-//! the simulator's model of them. When operations are removed to shorten a failing plan, later operations
-//! that depended on them are removed too.
+//! the simulator's model of them. To shorten a failing plan, the test removes operations. This module then
+//! also removes the later operations that depended on them.
 //!
-//! Commits, waits and broken streams are the most likely operations. A seed always gives the same plan.
+//! The most likely operations are commits, and those that make commits wait or interrupt streaming. A seed
+//! always gives the same plan.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ impl OperationPlan {
         Model::new(self.servers, self.seed, self.misreading)
     }
 
-    /// Returns a plan with these operations, except those that are not allowed at their position.
+    /// Returns a plan with these operations, skipping any that is not allowed at its point in the sequence.
     #[must_use]
     pub fn with_operations(&self, operations: &[Operation]) -> Self {
         let mut plan = Self { operations: Vec::new(), ..*self };
@@ -56,8 +57,8 @@ impl OperationPlan {
         plan
     }
 
-    /// Appends the operation and applies it to `model`, unless it is not allowed or would let a standby
-    /// stream from a primary whose WAL differs on the same timeline.
+    /// Appends the operation and applies it to `model`. Returns false instead if the operation is not
+    /// allowed, or if it would make a standby stream from a primary whose WAL differs on the same timeline.
     fn push_if_allowed(&mut self, model: &mut Model, operation: Operation) -> bool {
         if !model.allows(&operation) {
             return false;

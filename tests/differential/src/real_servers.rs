@@ -1,8 +1,8 @@
-//! Runs real PostgreSQL servers and applies a plan (a random sequence of operations) to them, so that they
-//! can be compared with the simulator's model of PostgreSQL.
+//! Runs real PostgreSQL servers and applies operations to them, so that they can be compared with the
+//! simulator's model of PostgreSQL.
 //!
-//! An operation returns once PostgreSQL has certainly received it; the module `observation` checks its effect
-//! later. The test must not spare the servers anything that an agent would do to them.
+//! An operation returns once PostgreSQL has certainly received it. The module `observation` checks its effect
+//! later. The test must treat the servers as an agent would, without taking extra care.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -184,8 +184,8 @@ impl RealServers {
             }
             Operation::Promote { m, above, names } => {
                 if *above > 0 {
-                    // `promote` will write history files that record where this server's WAL ends. So stop
-                    // streaming first, as an agent does, to keep the WAL from growing (P11).
+                    // `promote` will write history files that record where this server's WAL ends, so the WAL
+                    // must stop growing. Stop streaming first, as an agent does (P11).
                     self.detach(*m, model.servers.is_paused(*m)).await?;
                 }
                 self.promote(*m, *above, named(names)).await?;
@@ -228,8 +228,9 @@ impl RealServers {
         self.server(on)?.execute(&format!("SELECT {function}({pid})")).await
     }
 
-    /// Stops streaming, as an agent does for a seal. Before the WAL receivers are terminated, pausing replay
-    /// twice makes the startup process load the empty `primary_conninfo`, so it starts no new one (P13).
+    /// Stops streaming, as an agent does for a seal. First pauses replay twice, which makes the startup
+    /// process load the empty `primary_conninfo`. Only then terminates the WAL receivers, so that the startup
+    /// process does not start a new receiver (P13).
     async fn detach(&mut self, m: usize, paused: bool) -> Result<()> {
         let server = self.server(m)?;
         server.conninfo = String::new();
@@ -251,8 +252,8 @@ impl RealServers {
         server.names = names;
         server.reload().await?;
         if above > 0 {
-            // Read the WAL to find its end, as an agent does: a server that has just started may report a
-            // received position that is too low or too high (P8, P11).
+            // Read the WAL to find its end, as an agent does. A server that has just started may misreport
+            // how much WAL it has received, in either direction (P8, P11).
             let end = server.end_of_log().await?;
             let wal = server.layout.wal();
             let mut target = end.timeline.0 + above + 1;
@@ -262,8 +263,8 @@ impl RealServers {
             let planned = planted_files::plan(&wal, end.timeline, Timeline(target))?;
             planted_files::write(&wal, end, &planned)?;
             if above.is_multiple_of(2) {
-                // Here an agent is delayed by rereading the record, and meanwhile the startup process may
-                // find the new history files. Simulate that delay in half of the cases.
+                // At this point an agent rereads the record, which takes time. Meanwhile the startup process
+                // may find the new history files. Simulate that delay in half of the cases.
                 tokio::time::sleep(TIMELINE_DISCOVERY_DELAY).await;
             }
         }
@@ -308,7 +309,8 @@ impl RealServers {
     }
 }
 
-/// Long enough for several searches for new timelines, which happen every `wal_retrieve_retry_interval`.
+/// Long enough for the startup process to search for new timelines several times. It searches once per
+/// `wal_retrieve_retry_interval`.
 const TIMELINE_DISCOVERY_DELAY: Duration = Duration::from_millis(400);
 const PAUSED: &str = "SELECT pg_get_wal_replay_pause_state() = 'paused'";
 

@@ -1,7 +1,7 @@
 //! A TCP relay between a standby and its upstream, which lets a test cut their link.
 //!
-//! Each pair of servers has its own port, whose connections are forwarded to the upstream's Unix socket. A
-//! closed relay drops its open connections and every new one.
+//! Each pair of servers has its own relay, which forwards connections from a TCP port to the upstream's Unix
+//! socket. A closed relay drops its existing connections, and drops each new connection immediately.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

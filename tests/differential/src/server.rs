@@ -1,4 +1,4 @@
-//! Runs one real PostgreSQL server, for the test that compares it with the simulator's model.
+//! Runs one real PostgreSQL server, so that a test can compare it with the simulator's model of PostgreSQL.
 //!
 //! The settings are simple and fixed, because the test is about PostgreSQL and not about the agent's
 //! configuration. No process may survive the test.
@@ -119,16 +119,16 @@ impl RealServer {
         Ok(())
     }
 
-    /// Suspends the background writer, and waits until the WAL written so far is flushed. The background
-    /// writer logs running transactions at unpredictable times, which would make a primary's WAL differ from
-    /// its standby's although no client wrote.
+    /// Suspends the background writer, and waits until the WAL written so far is flushed. A running
+    /// background writer logs the list of running transactions to the WAL at unpredictable times. A primary's
+    /// WAL would then differ from its standby's even if no client wrote anything.
     pub(crate) async fn hold_writer(&mut self) -> Result<()> {
         if self.writer.is_none() {
             self.writer = self.hold("background writer").await?;
             let start = Instant::now();
             let flushed =
                 "SELECT pg_is_in_recovery() OR pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()";
-            // Wait only a second: at a page boundary, the flush position stays below the insert position.
+            // Give up after 1 s: at a WAL page boundary, the flush position stays below the insert position.
             while start.elapsed() < Duration::from_secs(1)
                 && !self.session().await?.query_one(flushed, &[]).await?.try_get::<_, bool>(0)?
             {
@@ -249,8 +249,8 @@ impl RealServer {
         self.frozen = frozen;
     }
 
-    /// Waits until the checkpointer has reloaded `synchronous_standby_names`; only then do backends wait for
-    /// standbys. This takes two checkpoints, since the first may have begun before the reload (P5).
+    /// Waits until the checkpointer has reloaded `synchronous_standby_names`. Backends wait for standbys only
+    /// after that reload. Runs two checkpoints, because the first may have begun before the reload (P5).
     pub(crate) async fn sync_with_checkpointer(&mut self) -> Result<()> {
         self.execute("CHECKPOINT").await?;
         self.execute("CHECKPOINT").await
@@ -296,9 +296,9 @@ impl RealServer {
         let before: String = row.try_get(0)?;
         let start = Instant::now();
         loop {
-            // A new backend inherits the postmaster's `pg_conf_load_time`, which shows that the reload has
-            // begun. One more connection shows that it is done: the postmaster sends SIGHUP to all children
-            // before it forks again.
+            // A new backend inherits the postmaster's `pg_conf_load_time`, so a recent value shows that the
+            // reload has begun. The postmaster sends SIGHUP to all children before it forks again. So once a
+            // second connection succeeds, every child has been signaled.
             self.session = None;
             let loaded = format!("SELECT pg_conf_load_time() >= '{before}'");
             if self.session().await?.query_one(&loaded, &[]).await?.try_get::<_, bool>(0)? {

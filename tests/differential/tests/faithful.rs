@@ -34,7 +34,8 @@ struct Arguments {
     /// How many sequences run concurrently.
     #[arg(long, default_value_t = 4)]
     at_once: usize,
-    /// Only put each deliberate error into the model, and check that some fixed sequence detects it.
+    /// Instead of the normal comparison, put deliberate errors into the model, one at a time. Check that some
+    /// fixed sequence detects each error.
     #[arg(long)]
     misreadings: bool,
     /// Show a difference as it was found, without shrinking the sequence.
@@ -100,7 +101,7 @@ impl fmt::Display for Job {
     }
 }
 
-/// Checks that real servers expose each deliberate error in the model.
+/// Puts deliberate errors into the model, one at a time, and checks that real servers expose each error.
 fn misreadings(lab: &Comparison, passed: &AtomicU64, failed: &AtomicU64) -> Result<()> {
     for misreading in Misreading::ALL {
         let mut by = None;

@@ -1,10 +1,12 @@
-//! Measures for each fault how long clients cannot write when the primary fails, and reports percentiles.
+//! Injects faults into the primary, measures how long clients cannot write, and reports percentiles.
 //!
-//! Each fault is injected several times, and each injection is a *repetition*. It fails if the epoch did not
-//! change as expected, the cluster did not recover fully by itself, or acknowledged rows were lost. A failure
-//! is recorded, and the benchmark continues. Each repetition is appended to a file as one line of JSON.
-//! Repetitions in the file are not measured again, so a long benchmark can be run in parts. The report and
-//! its pictures are made from that file alone.
+//! Each fault is injected several times, and each injection is a *repetition*. A repetition fails if the
+//! epoch did not change as expected, the cluster did not recover fully by itself, or acknowledged rows were
+//! lost. A failure is recorded, and the benchmark continues.
+//!
+//! Each repetition's result is appended to a file as one line of JSON. Repetitions that are already in the
+//! file are not measured again, so a long benchmark can be run in parts. The report and its charts are made
+//! from that file alone.
 
 mod isolated;
 mod line;
@@ -64,23 +66,23 @@ pub(crate) struct Arguments {
     /// A JSON merge patch for `examples/minimal.yaml`, such as `{"spec":{"failover":{"detection":"1s"}}}`.
     #[arg(long, default_value = "{}")]
     settings: String,
-    /// Changes an unrelated EndpointSlice every 500 ms, so that kube-proxy's rate limit applies.
+    /// Changes an unrelated EndpointSlice every 500 ms, so that kube-proxy's rate limit delays route updates.
     #[arg(long)]
     slice_changes: bool,
-    /// Adds workloads that detect more anomalies than single-row writes (transfers and list appends), and
-    /// polls every member.
+    /// Adds workloads, such as transfers and list appends, that detect more anomalies than single-row writes.
+    /// Also polls every member for whether it is a primary.
     #[arg(long)]
     more_clients: bool,
     /// Background load on the system.
     #[arg(long, value_enum)]
     under: Option<BackgroundLoad>,
-    /// The duration in seconds of faults that must cause no failover, such as an outage of the API server.
+    /// How many seconds a fault lasts if it must not cause a failover, such as an outage of the API server.
     #[arg(long, default_value = "60", value_parser = seconds)]
     away: Duration,
     /// Ends every fault after this many seconds, even if it has had no effect yet.
     #[arg(long, value_parser = seconds, conflicts_with = "then")]
     lasts: Option<Duration>,
-    /// The file to which the JSON lines are appended. The report and its pictures are written beside it.
+    /// The result file, to which JSON lines are appended. The report and its charts are written beside it.
     #[arg(long, default_value = "target/bench/failover.jsonl")]
     out: PathBuf,
     /// Only writes and prints the report for the results in the file, without measuring.
@@ -92,7 +94,7 @@ pub(crate) struct Arguments {
 enum MeasuredSystems {
     /// Matriarch alone.
     Matriarch,
-    /// Matriarch, then Patroni with its recommended and its fastest valid settings, in the same run.
+    /// Matriarch, then Patroni twice: with its recommended settings, and with its fastest valid settings.
     Patroni,
 }
 
@@ -121,8 +123,9 @@ pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     print_report(arguments)
 }
 
-/// Fails if another PostgresCluster exists. It would be hit by the same faults, compete for the CPU during
-/// the failover, and delay kube-proxy's update of the route (K4). Waits for clusters that are being deleted.
+/// Fails if another PostgresCluster exists. That cluster would be hit by the same faults, and compete for the
+/// CPU during the failover. It would also delay kube-proxy's update of the route to the new primary (K4).
+/// Waits for clusters that are being deleted.
 async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
     let clusters = Api::<PostgresCluster>::all(world.client.clone());
     let others = wait::until("clusters that are being deleted are gone", DELETION_TIMEOUT, async || {
@@ -138,7 +141,7 @@ async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Prints the report of the whole file, and writes it with the pictures beside that file.
+/// Prints the report for all results in the `--out` file. Writes the report and its charts beside that file.
 pub(crate) fn print_report(arguments: &Arguments) -> Result<()> {
     let lines = line::read_and_warn(&arguments.out)?;
     let mut report = page::page(&lines);

@@ -1,4 +1,4 @@
-//! Connects tokio-postgres to rustls. Always verifies the certificate and the host name, like `verify-full`.
+//! Lets tokio-postgres use rustls. Always verifies the certificate and the host name, like `verify-full`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A PEM file of CA certificates. As in libpq, each connection rereads it, since a mounted Secret can change.
+/// A PEM file of CA certificates. Each connection rereads the file, as libpq does, because it may come from a
+/// mounted Secret that changes.
 #[derive(Clone)]
 pub(crate) struct CaFile {
     file: PathBuf,

@@ -1,6 +1,6 @@
 //! Checks the workload in which writers append to lists in the database. Every position of a list must hold
-//! exactly one append, and an acknowledged append must be at the acknowledged position. If append A was
-//! acknowledged before B began, A must precede B.
+//! exactly one append, and an acknowledged append must be at the position that the server reported. If append
+//! A was acknowledged before B began, A must precede B.
 //!
 //! The order is checked across writers, allowing for clock skew. An append with an unknown outcome may take
 //! effect at any time after it began, so no position in the list is too late for it.
@@ -24,10 +24,10 @@ pub(crate) struct StoredAppend {
     pub(crate) n: i64,
 }
 
-/// Compares the writers' logs with what the database holds: the appends (`entries`), and the length of each
-/// list by its ID (`lengths`).
+/// Compares the writers' logs with the database. `entries` holds the stored appends, and `lengths` maps each
+/// list's ID to its stored length.
 ///
-/// Times of different logs are compared only where they are more than `skew` microseconds apart.
+/// The writers' clocks may differ by `skew` microseconds, so times that are closer than that prove no order.
 pub(crate) fn compare(
     logs: &[&WriterLog],
     lengths: &BTreeMap<i32, i64>,
@@ -84,8 +84,8 @@ fn count_holes(lengths: &BTreeMap<i32, i64>, entries: &[StoredAppend]) -> u64 {
     u64::try_from(wrong).unwrap_or(u64::MAX) + empty.sum::<u64>()
 }
 
-/// Finds appends that precede one that was acknowledged before they began. Walks each list backward; `later`
-/// holds each writer's earliest acknowledgment among the entries already visited.
+/// Finds each append B that precedes an append A, although A was acknowledged before B began. Walks each list
+/// backward. For each writer, `later` holds the earliest acknowledgment time of the entries already visited.
 fn find_reordered(logs: &[&WriterLog], entries: &[StoredAppend], skew: u64, verdicts: &mut [Verdict]) {
     let times: Vec<BTreeMap<i64, (u64, Option<u64>)>> = logs
         .iter()

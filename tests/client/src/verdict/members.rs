@@ -1,9 +1,10 @@
 //! Checks that two members never acknowledge writes at once, and that a superseded member acknowledges none.
 //!
-//! Every promotion starts a new timeline, so a timeline identifies the term of one primary. An acknowledged
-//! attempt is stale if it *began* after another member had acknowledged on a later timeline. Two members
-//! acknowledged at once if their acknowledgments on one timeline interleave. An acknowledgment without a
-//! server or timeline proves nothing and is counted as unjudged.
+//! Every promotion starts a new timeline, so a timeline identifies the term of one primary.
+//!
+//! - An acknowledged attempt is stale if it *began* after the first acknowledgment on a later timeline.
+//! - Two members acknowledged at once if their acknowledgments on one timeline interleave.
+//! - An acknowledgment whose server or timeline is unknown proves nothing, and is counted as `unjudged`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,9 +18,9 @@ use crate::outcome::AttemptOutcome;
 
 /// The period in which a member was certainly active.
 ///
-/// The evidence is a series of events: the member acknowledged a write, or was observed as a primary. An
-/// event happened at an unknown time between its request and its response, so the span runs from the earliest
-/// response to the latest request.
+/// A span is built from events: the member acknowledged a write, or was observed as a primary. Each event
+/// happened at an unknown time between a client's request and the response. So the only certain period is
+/// from the earliest response to the latest request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first_ended: u64,
@@ -170,7 +171,7 @@ mod tests {
             attempt(3, AttemptOutcome::Error, 20),
             acknowledged(4, 30, 1, 3),
         ]);
-        // This attempt began before member 2's first acknowledgment, so it is not stale.
+        // This slow attempt is not stale, because it began before member 2's first acknowledgment.
         let slow = log([crate::attempt::LoggedAttempt { ended: 12_000, ..acknowledged(1, 9, 1, 1) }]);
         let (members, verdicts) = judged(&[&one, &slow], 0);
         assert!(

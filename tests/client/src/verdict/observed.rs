@@ -1,8 +1,9 @@
-//! Checks whether two members were out of recovery at once, using the logs of the observers that poll them.
+//! Checks whether two members were primaries at once. Reads the logs of observers, which poll the members.
 //!
 //! Two primaries on the same timeline are a violation, because a promotion always starts a new timeline. Two
-//! primaries on different timelines are only reported: an isolated member stays out of recovery until it is
-//! fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks the acknowledgments.
+//! primaries on different timelines are reported, but are not a violation. An isolated member stays out of
+//! recovery until it is fenced, and is harmless as long as it acknowledges nothing. [`super::members`] checks
+//! the acknowledgments.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ pub(crate) struct Primaries {
 
 /// Checks the logs of all observers together.
 ///
-/// Times of different observers are compared only where they are more than `skew` microseconds apart.
+/// The observers' clocks may differ by `skew` microseconds, so a smaller time difference proves no order.
 pub(crate) fn judge(observed: &[ObservedHost], skew: u64) -> Primaries {
     let mut by_timeline: BTreeMap<u32, BTreeMap<SocketAddr, Span>> = BTreeMap::new();
     let mut intervals: Vec<(SocketAddr, u64, u64)> = Vec::new();

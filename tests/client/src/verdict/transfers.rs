@@ -14,7 +14,7 @@ pub(crate) struct StoredTransfer {
     pub(crate) count: i64,
 }
 
-/// All accounts of one snapshot.
+/// A summary of all accounts, read in one database snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
     /// The number of accounts.

@@ -10,7 +10,8 @@ use crate::attempt::Workload;
 use crate::outcome::Failure;
 use crate::session::{ClientSession, Connector};
 
-/// Creates the tables, retrying until `timeout`. Each `i32` is how many accounts or lists its workload uses.
+/// Creates the tables, retrying until `timeout`. `workloads` pairs each workload with its number of accounts
+/// or lists.
 pub(crate) async fn prepare(
     connector: &Connector,
     table: &str,
@@ -41,7 +42,7 @@ async fn try_prepare(
         for statement in statements(*workload, table, *size) {
             match session.run(&statement, &[]).await {
                 Ok(_) => {}
-                // `IF NOT EXISTS` raises a unique violation if two clients create a table at once.
+                // Despite `IF NOT EXISTS`, creating a table concurrently can raise a unique violation.
                 Err(Failure::Answered(error)) if error.code().is_some_and(|code| code.code() == "23505") => {}
                 Err(failure) => anyhow::bail!("{}", failure.text()),
             }
@@ -50,7 +51,8 @@ async fn try_prepare(
     dialect(&session).await
 }
 
-/// Checks whether the server reports its timeline. Some PostgreSQL-compatible servers have none, or refuse.
+/// Checks whether the server reports its timeline. Some PostgreSQL-compatible servers have no timelines, or
+/// refuse the query.
 async fn dialect(session: &ClientSession) -> anyhow::Result<Dialect> {
     match session.run(&format!("SELECT {TIMELINE}"), &[]).await {
         Ok(_) => Ok(Dialect { timeline: true }),

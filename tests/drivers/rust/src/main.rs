@@ -1,4 +1,5 @@
-//! Connects with tokio-postgres and sqlx, or writes through sqlx's pool. See `run.sh` for the usage.
+//! Tests that tokio-postgres and sqlx can connect, or writes through sqlx's connection pool. See
+//! `tests/drivers/run.sh` for the usage.
 
 mod pools;
 mod secret;
@@ -18,7 +19,7 @@ async fn main() -> Result<()> {
         return Ok(());
     }
     if way != "environment" {
-        // tokio-postgres does not read libpq's variables.
+        // tokio-postgres does not read libpq's environment variables.
         report("tokio-postgres", &way, with_tokio_postgres::is_encrypted(&way).await);
     }
     report("sqlx", &way, with_sqlx::is_encrypted(&way).await);

@@ -12,12 +12,12 @@ const AFTERWARDS: u32 = 50;
 const BOUND: Duration = Duration::from_mins(3);
 const RETRIED: [&str; 5] = ["25006", "28000", "57P01", "57P02", "57P03"];
 
-/// Inserts a pool's name and a request's key, and returns the server's address.
+/// Inserts a row with the driver's name (`$1`) and a unique request ID (`$2`). Returns the server's address.
 const WRITE: &str = "with written as (insert into pool_writes values ($1, $2) on conflict do nothing) \
                      select host(inet_server_addr())";
 
-/// Runs several writers until each has written to a second server. Returns the number of writes and the
-/// longest write's milliseconds, separated by a tab.
+/// Runs several writers until each has written to the new primary. Returns the number of writes and the
+/// duration of the slowest write in milliseconds, separated by a tab.
 pub(crate) async fn write() -> Result<String> {
     let pool = PgPool::connect(&read("uri")?).await?;
     let mut writers = Vec::new();

@@ -1,4 +1,4 @@
-//! The connection Secret, mounted in the directory that the variable `SECRET` names.
+//! Reads the Secret with the connection settings. The environment variable `SECRET` holds its mount path.
 
 use std::path::PathBuf;
 

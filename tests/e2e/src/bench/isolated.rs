@@ -1,7 +1,7 @@
 //! Measures how long an isolated primary keeps acknowledging writes to a client on the same node.
 //!
-//! This module only counts. Later, the logs of all clients show whether those writes are in the database, and
-//! whether another member acknowledged writes at the same time.
+//! This module only counts those writes. A later check of all clients' logs shows whether the writes are in
+//! the database, and whether another member acknowledged writes at the same time.
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -16,9 +16,9 @@ use crate::world::E2eWorld;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Isolated {
-    /// Acknowledgements that arrived after the cut was made.
+    /// The number of acknowledgements that arrived while the primary was cut off.
     pub(crate) acknowledged: u64,
-    /// When the last acknowledgement arrived, in milliseconds after the cut, or 0 if there was none.
+    /// Milliseconds from the start of the isolation to the last acknowledgement, or 0 if there was none.
     pub(crate) for_ms: u64,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Isolated {
 pub(crate) struct IsolatedClient(ClientPod);
 
 impl IsolatedClient {
-    /// Starts the client if the fault cuts off the primary's node, and otherwise returns `None`. With
+    /// Starts the client if the fault cuts the primary off from its peers, and otherwise returns `None`. With
     /// `observe`, the client also records whether that primary is in recovery.
     pub(crate) async fn start(
         world: &E2eWorld,
@@ -46,8 +46,8 @@ impl IsolatedClient {
         ClientPod::start(world, cluster, &options).await.map(|client| Some(Self(client)))
     }
 
-    /// Counts the writes that were acknowledged between `cut` and `mended`, both in microseconds since 1970.
-    /// The node must be reachable again.
+    /// Counts the writes that were acknowledged between the start (`cut`) and the end (`mended`) of the
+    /// isolation. Both times are microseconds since 1970. Call this only when the node is reachable again.
     pub(crate) async fn acknowledgements(&self, world: &E2eWorld, cut: u64, mended: u64) -> Result<Isolated> {
         self.0.stop(world).await?;
         let acks = timeline::acknowledged(&self.0.log(world).await?)?;

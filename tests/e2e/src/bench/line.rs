@@ -1,5 +1,5 @@
-//! The result of one repetition of the failover benchmark (one injected fault) as a line of JSON, and the
-//! file that holds these lines.
+//! Reads and writes the result file of the failover benchmark. Each line is a JSON object with the result of
+//! one repetition, that is, of one injected fault.
 //!
 //! A line is appended with one write, flushed and never changed. An unreadable line, for example one that a
 //! crash truncated, is skipped with a warning.
@@ -17,7 +17,7 @@ use super::isolated::Isolated;
 use super::machine::Machine;
 use super::timeline::FaultTimeline;
 
-/// The conditions that comparable repetitions share.
+/// The conditions of a measurement. Repetitions are comparable only if their conditions are equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Series {
     /// The name of the measured system.
@@ -42,7 +42,7 @@ pub(crate) struct ResultLine {
     pub(crate) peer: String,
     /// The merge patch for the measured cluster's manifest.
     pub(crate) settings: Value,
-    /// Whether an unrelated EndpointSlice changed every 500 ms, so that kube-proxy's rate limit applies (K4).
+    /// Whether an unrelated EndpointSlice changed every 500 ms, to trigger kube-proxy's rate limit (K4).
     #[serde(default)]
     pub(crate) slice_changes: bool,
     /// Whether clients ran other workloads besides writing single rows.
@@ -51,7 +51,7 @@ pub(crate) struct ResultLine {
     /// The name of the background load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) under: Option<String>,
-    /// The duration of a fault that must not cause a failover, if `--away` differed from [`DEFAULT_AWAY_S`].
+    /// The value of `--away`, if it differed from [`DEFAULT_AWAY_S`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_s: Option<u64>,
     /// The fixed duration of the fault, if `--lasts` set one.
@@ -59,31 +59,33 @@ pub(crate) struct ResultLine {
     pub(crate) lasts_s: Option<u64>,
     /// When the fault was injected.
     pub(crate) at: String,
-    /// How many microseconds a core took for a fixed amount of work just before the fault.
+    /// The machine's speed just before the fault: the microseconds that a core took for a fixed task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) work_us: Option<u64>,
     /// The primary before the fault.
     pub(crate) from: String,
     /// The primary after the fault.
     pub(crate) to: String,
-    /// How long injecting the fault took. `epoch_ms` includes this time, so it may be too high by as much.
+    /// How long injecting the fault took. `epoch_ms` includes this time, and may be too high by that much.
     #[serde(default)]
     pub(crate) made_ms: u64,
     /// Milliseconds from just before the fault until the record showed a new epoch whose gate had opened. It
     /// is missing if no new epoch began.
     #[serde(default)]
     pub(crate) epoch_ms: Option<u64>,
-    /// By kind of connection, the longest time without an acknowledged write. Measured from the fault until
-    /// writes resumed or, for a fault that must not cause a failover, until the fault ended.
+    /// For each connection mode of the clients, the longest time without an acknowledged write. The measured
+    /// period starts at the fault and ends when writes resumed. If the fault must not cause a failover, the
+    /// period ends with the fault.
     pub(crate) gap_ms: BTreeMap<String, u64>,
-    /// Like `gap_ms`, but from the end of its period until the cluster had healed: the record, the pod
-    /// labels, the write Service and the databases agreed again.
+    /// Like `gap_ms`, but for the following period, which lasts until the cluster has healed. It has healed
+    /// when the record, the pod labels, the write Service and the databases agree again.
     #[serde(default)]
     pub(crate) healing_gap_ms: BTreeMap<String, u64>,
     /// The time from the end of the fault until the cluster had healed.
     #[serde(default)]
     pub(crate) healed_ms: Option<u64>,
-    /// The longest time after the fault in which record, label and write Service disagreed on the primary.
+    /// The longest time after the fault during which the record, the `role` label and the write Service
+    /// disagreed about which member was the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) apart_ms: Option<u64>,
     /// All acknowledged writes of the repetition, including lost ones.
@@ -109,7 +111,7 @@ pub(crate) struct ResultLine {
     pub(crate) machine: Machine,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) postgres: Option<String>,
-    /// The data for the picture of this repetition in the report.
+    /// The data for this repetition's chart in the report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<FaultTimeline>,
 }
