@@ -1,5 +1,5 @@
-//! Checks that the label `role`, the record, the Service `pgwrite`, the status and PostgreSQL agree on the
-//! primary.
+//! Checks that the following agree on which member is the primary: the pod label `role`, the record, the
+//! write Service `pgwrite`, the PostgresCluster's status, and PostgreSQL itself.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! End-to-end tests on a real Kubernetes: they cause real faults, and judge the result by the clients' logs.
+//! End-to-end tests on a real Kubernetes. They cause real faults, and then check the logs of test clients.
 //!
-//! The scenarios run one after another on one rig (the local test cluster), and each prints what it measured.
-//! They need a cluster with the operator installed, which `cargo xtask test e2e` provides. The doc comment of
-//! a scenario says which product defects make it fail.
+//! The scenarios run one after another on one rig (the local Kubernetes), and each prints what it measured.
+//! The operator must already be installed; `cargo xtask test e2e` takes care of that. A doc comment that says
+//! "fails if" lists the product defects that its scenario detects.
 
 mod bench;
 mod client;

@@ -1,8 +1,11 @@
-//! Logs, in order, every change of the members' pods, the record and the write Service `pgwrite`.
+//! Logs every change to the members' pods, the record, and the endpoints of the write Service `pgwrite`.
 //!
-//! The history shows whether an endpoint of `pgwrite` ever matched no running pod by address and UID (K3),
-//! and who led when a pod began to terminate. It uses watches, because polling would miss changes between two
-//! reads. Changes are ordered by `resourceVersion`, which the API server counts across all objects.
+//! The history answers two questions:
+//! - Was an endpoint of `pgwrite` ever stale? Stale means that no running pod has its address and UID (K3).
+//! - Which member was the leader when a given pod began to terminate?
+//!
+//! The changes come from watches, because polling would miss some. They are ordered by `resourceVersion`,
+//! which is a single counter for all objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +25,7 @@ use crate::cluster::Cluster;
 use crate::snapshot::record_of;
 use crate::world::E2eWorld;
 
-/// An address, and the UID of the pod that it should belong to.
+/// An IP address from an EndpointSlice, and the pod UID from its `targetRef`.
 pub(crate) type Endpoint = (String, Option<String>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,14 +77,14 @@ pub(crate) struct ObjectHistory {
 }
 
 impl ObjectHistory {
-    /// Starts the watches. The API server ends them after 290 s.
+    /// Starts the watches. The API server ends them after 290 s, and from then on all queries fail.
     pub(crate) async fn watch(world: &E2eWorld, cluster: &Cluster) -> Result<Self> {
         let log = Arc::new(Mutex::new(EventLog::default()));
         let mut watches = JoinSet::new();
         let service = cluster.write_host();
         let service = service.split('.').next().unwrap_or_default();
         let lease = names::lease(&cluster.name);
-        // Watch the pods first, because the slices are compared with them.
+        // Watch the pods first, because each endpoint in a slice is checked against the known pods.
         let members = WatchParams::default().labels(&format!("{}={}", labels::CLUSTER, cluster.name));
         watch_kind(world.api(&cluster.namespace), &mut watches, &log, members, pod_change).await?;
         let record = WatchParams::default().fields(&format!("metadata.name={lease}"));
@@ -106,12 +109,12 @@ impl ObjectHistory {
 
     fn in_order(&self) -> Result<Vec<VersionedChange>> {
         let mut events = self.lock()?.events.clone();
-        // The sort is stable, so among the objects that existed at the start, pods stay before slices.
+        // Objects that existed at the start all have version 0. The stable sort keeps pods before slices.
         events.sort_by_key(|event| event.version);
         Ok(events)
     }
 
-    /// Returns the current endpoints of `pgwrite`, as far as the watch has delivered them.
+    /// Returns the endpoints of `pgwrite` according to the latest watch events.
     pub(crate) fn write_endpoints(&self) -> Result<BTreeSet<Endpoint>> {
         let mut slices: BTreeMap<String, Vec<Endpoint>> = BTreeMap::new();
         for event in self.in_order()? {
@@ -122,19 +125,19 @@ impl ObjectHistory {
         Ok(slices.into_values().flatten().collect())
     }
 
-    /// Returns every endpoint that at some time matched no running pod by UID and address.
+    /// Returns every endpoint that was ever stale, meaning that no running pod had its address and UID.
     pub(crate) fn stale_endpoints(&self) -> Result<Vec<StaleEndpoint>> {
         Ok(find_stale(&self.in_order()?, Instant::now()))
     }
 
-    /// Returns who led when this pod began to terminate: an empty name if there was no leader, and `None` if
-    /// the pod is not terminating yet.
+    /// Returns the name of the leader at the time when `pod` began to terminate. The name is empty if there
+    /// was no leader. Returns `None` if `pod` is not terminating yet.
     pub(crate) fn leader_when_leaving(&self, pod: &str) -> Result<Option<String>> {
         leader_when_leaving(&self.in_order()?, pod)
     }
 }
 
-/// Lists the objects of one kind, and watches them from that version on.
+/// Lists the objects of one kind, and then watches for changes since the list's `resourceVersion`.
 async fn watch_kind<K>(
     objects: Api<K>,
     watches: &mut JoinSet<()>,
@@ -155,7 +158,7 @@ where
     for object in &list.items {
         let change = change(object, false)?;
         let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
-        // Version 0 sorts objects that existed at the start before all changes.
+        // Give the listed objects version 0, so that they sort before all changes from the watches.
         log.events.push(VersionedChange { version: 0, received: Instant::now(), change });
     }
     let log = Arc::clone(log);
@@ -230,8 +233,8 @@ fn leader_change(lease: &Lease, gone: bool) -> Result<Change> {
 }
 
 fn find_stale(events: &[VersionedChange], until: Instant) -> Vec<StaleEndpoint> {
-    // An agent may publish its address before the kubelet reports it in the pod's status. So for a pod
-    // without an address, assume the first address that is reported later.
+    // An agent may write its address to the EndpointSlice before the kubelet writes it to the pod's status.
+    // So while a pod's status has no address, use the first address that appears there later.
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();
     for event in events {
         if let Change::Pod { uid, state: Some(PodState { ip: Some(ip), .. }), .. } = &event.change {
@@ -255,7 +258,7 @@ fn find_stale(events: &[VersionedChange], until: Instant) -> Vec<StaleEndpoint> 
             }
             Change::Leader { .. } => continue,
         }
-        // The objects that existed at the start form one state, so check only after the last of them.
+        // The events with version 0 together form the initial state. Apply all of them before checking.
         if events.get(index + 1).is_some_and(|next| next.version == 0) {
             continue;
         }
@@ -366,7 +369,7 @@ mod tests {
         let start = [(0, pod("a", Some("10.0.0.1"))), (0, slice(&[("10.0.0.1", "a")]))];
         let with = |more: &[(u64, Change)]| stale_endpoints(&[&start[..], more].concat());
         assert_eq!(with(&[(2, gone("a")), (5, slice(&[]))]), [("10.0.0.1".to_owned(), 3)]);
-        // Another pod reuses the address, which a comparison of addresses alone would miss.
+        // Another pod reuses the address. Only the UID shows that the endpoint is stale.
         assert_eq!(with(&[(2, gone("a")), (3, pod("b", Some("10.0.0.1")))]).len(), 1);
         assert_eq!(with(&[(2, leaving("a", "10.0.0.1", true)), (3, slice(&[]))]).len(), 1);
         assert_eq!(with(&[(2, pod("a", Some("10.0.0.9")))]), [("10.0.0.1".to_owned(), 98)]);

@@ -48,7 +48,7 @@ pub(crate) struct Arguments {
 enum Benchmark {
     /// Measures how long clients cannot write when the primary fails.
     Failover(Box<bench::Arguments>),
-    /// Compares a backup's speed with pgBackRest run by hand, and measures how much archiving slows pgbench.
+    /// Compares backup speed with a manual pgBackRest run, and measures how much archiving slows pgbench.
     BackupSpeed(speed::Arguments),
 }
 
@@ -149,11 +149,11 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
     outcome
 }
 
-/// Waits for SIGINT or SIGTERM. Catching them lets the caller end the faults, such as a node's power cut.
+/// Waits for SIGINT or SIGTERM. The signals are caught so that the caller can end all faults before it exits.
 async fn interrupted() -> &'static str {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,
-        // Without a handler, the signal keeps its default action.
+        // The handler could not be installed, so the signal keeps its default action.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {

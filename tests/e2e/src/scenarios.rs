@@ -1,4 +1,4 @@
-//! Lists all scenarios. The basic ones come first, because later ones rely on what they check.
+//! Lists all scenarios. Tests of basic features come first, because later scenarios rely on those features.
 
 mod addresses;
 pub(crate) mod backup;
@@ -44,7 +44,7 @@ pub(crate) struct Scenario {
     /// The description that `--list` prints.
     pub(crate) about: &'static str,
     pub(crate) in_ci: bool,
-    /// Whether the scenario uses commands of the rig, for example to break a node or the API server.
+    /// Whether the scenario runs the rig's commands, for example to break a node or the API server.
     pub(crate) needs_rig: bool,
     pub(crate) run: for<'a> fn(&'a E2eWorld) -> LocalBoxFuture<'a, Result<()>>,
 }

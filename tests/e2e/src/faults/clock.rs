@@ -1,5 +1,5 @@
-//! Steps the wall clock of one member's PostgreSQL. All nodes of the rig share one clock, so this needs an
-//! image that fakes the time.
+//! Steps the wall clock of one member's PostgreSQL. All nodes of the rig share one clock, so the member must
+//! run an image that fakes the time.
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;

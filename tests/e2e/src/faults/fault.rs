@@ -1,4 +1,4 @@
-//! All faults with their names, and how each must affect the primary. [`super`] causes them.
+//! Lists all faults, their names, and how each must affect the primary. The parent module injects them.
 
 use clap::ValueEnum as _;
 
@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     Walsender,
     /// SIGKILL to every process of the container at once, PID 1 included (K8).
     Container,
-    /// SIGKILL of the runtime's shim, the parent of PID 1.
+    /// SIGKILL of the container runtime's shim process, which is the parent of PID 1.
     Shim,
     /// The primary's pod is deleted with its full grace period.
     Delete,
@@ -38,7 +38,7 @@ pub(crate) enum Fault {
     NodeMute,
     /// The primary's node is cut off from the other nodes. All nodes still reach the API server.
     CutFromPeers,
-    /// SIGSTOP of the agent alone, beside a healthy PostgreSQL.
+    /// SIGSTOP of the agent alone. PostgreSQL keeps running.
     AgentFrozen,
     /// SIGSTOP of PID 1.
     SupervisorFrozen,
@@ -52,7 +52,7 @@ pub(crate) enum Fault {
     NodeFrozen,
     /// The primary's volume is erased and its container killed. The node keeps running.
     VolumeLost,
-    /// A parameter change restarts every PostgreSQL in turn, the primary with a switchover.
+    /// A parameter change restarts every PostgreSQL in turn. The primary switches over before it restarts.
     RollingRestart,
     /// SIGKILL of the agent alone.
     AgentKilled,
@@ -62,7 +62,7 @@ pub(crate) enum Fault {
     StandbyStartup,
     /// `kill -9` of the walreceiver of one standby.
     StandbyWalreceiver,
-    /// SIGSTOP of the walreceiver of one standby, which falls behind.
+    /// SIGSTOP of the walreceiver of one standby. That standby then falls behind.
     StandbyBehind,
     /// The cgroup freezer stops every process of one standby.
     StandbyFrozen,
@@ -90,7 +90,7 @@ pub(crate) enum Fault {
     ApiDown,
     /// SIGKILL of the API server: connections are refused.
     ApiKilled,
-    /// The API server answers pods two seconds late.
+    /// The API server delays its answers to pods by two seconds.
     ApiSlow,
     /// The API server refuses every third request from pods with 409, 429 or 500.
     ApiFailing,
@@ -116,7 +116,7 @@ pub(crate) enum Fault {
     SliceEdited,
     /// The Lease that holds the record is deleted.
     RecordDeleted,
-    /// The record is edited in its Lease. Deleting the Lease ends this fault.
+    /// The record is edited in its Lease. The test ends this fault by deleting the Lease.
     RecordEdited,
 }
 
@@ -131,7 +131,7 @@ pub(crate) enum Expected {
     NewEpoch,
 }
 
-/// One fault, or two in a row. Once the first fault has taken effect, the second hits whoever leads then.
+/// One fault, or two in a row. After the first fault has taken effect, the second hits the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FaultSequence {
     pub(crate) first: Fault,
@@ -163,7 +163,7 @@ impl FaultSequence {
         }
     }
 
-    /// Returns the larger of the effects that `effect` gives for the two faults.
+    /// Applies `effect` to each fault of the sequence, and returns the largest result.
     pub(crate) fn expected_by(self, effect: impl Fn(Fault) -> Expected) -> Expected {
         let first = effect(self.first);
         self.then.map_or(first, |then| effect(then).max(first))
@@ -171,7 +171,7 @@ impl FaultSequence {
 }
 
 impl Fault {
-    /// Returns all faults. [`Self::expected`] relies on their order: those without a failover come last.
+    /// Returns all faults in declaration order.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::value_variants().iter().copied()
     }
@@ -257,15 +257,16 @@ impl Fault {
 
     pub(crate) fn expected(self) -> Expected {
         match self {
-            // No new epoch is required: standbys restart first, and a second fault may remove the primary
-            // before its turn to switch over.
+            // A new epoch is not guaranteed. The standbys restart first, and meanwhile a second fault may
+            // stop the primary before it switches over.
             Self::RollingRestart => Expected::Pause,
+            // This relies on the order of the variants: faults without a failover start at `AgentKilled`.
             _ if self < Self::AgentKilled => Expected::NewEpoch,
             _ => Expected::Nothing,
         }
     }
 
-    /// Whether the fault involves objects that only Matriarch has, or the work of its operator.
+    /// Whether the fault needs Matriarch's own Kubernetes objects or its operator.
     pub(crate) fn concerns_objects(self) -> bool {
         matches!(
             self,
@@ -290,7 +291,7 @@ impl Fault {
         matches!(self, Self::NodeNetwork | Self::NodeDeaf | Self::NodeMute | Self::CutFromPeers)
     }
 
-    /// Whether the record can be neither read nor written during the fault, so that no election is possible.
+    /// Whether the fault makes the record unusable, so that no election is possible.
     pub(crate) fn prevents_elections(self) -> bool {
         matches!(
             self,
@@ -303,8 +304,8 @@ impl Fault {
         self.cuts_off() || matches!(self, Self::NodePower | Self::NodeFrozen)
     }
 
-    /// Whether the operator must be down during the fault. The test requests a switchover by editing the
-    /// members' settings, which a running operator would revert.
+    /// Whether the operator must be down during the fault. For `Switchover`, the test edits the ConfigMap
+    /// with the members' settings, and a running operator would revert that edit.
     pub(crate) fn without_operator(self) -> bool {
         matches!(self, Self::Switchover | Self::DeleteOperatorDown)
     }

@@ -1,5 +1,5 @@
-//! Drops or slows down packets of a node: in one direction, or to and from certain addresses. The rules apply
-//! to the node itself and to its pods.
+//! Drops or slows down the packets of a node, including those of its pods. A filter drops either all packets
+//! in one direction, or the packets to and from certain addresses.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -15,7 +15,7 @@ pub(super) enum Direction {
     Out,
 }
 
-/// Drops all packets in this direction, also those of established connections.
+/// Drops all packets in the direction `lost`, including packets of established connections.
 pub(super) async fn drop_packets(world: &E2eWorld, node: &str, lost: Direction) -> Result<()> {
     // These hooks see the packets of the node itself and of its pods.
     let (hook, side) = match lost {
@@ -37,7 +37,7 @@ pub(super) enum Unreachable {
     OtherNodes,
 }
 
-/// Drops all packets between a node and these hosts.
+/// Drops all packets between `node` and the `unreachable` hosts.
 pub(super) async fn cut_from(world: &E2eWorld, node: &str, unreachable: Unreachable) -> Result<()> {
     let api = api_servers(world).await?;
     ensure!(!api.is_empty(), "the API server has no address");
@@ -65,15 +65,15 @@ pub(super) async fn slow_down(world: &E2eWorld, node: &str) -> Result<()> {
     world.rig(&[&command[..], &limits].concat()).await.map(drop)
 }
 
-/// Removes the rate limit. Also succeeds if a reboot of the node has removed it already.
+/// Removes the rate limit of [`slow_down`]. Also succeeds if the limit is already gone after a reboot.
 pub(super) async fn restore_speed(world: &E2eWorld, node: &str) -> Result<()> {
     let script = "tc qdisc delete dev eth0 root 2>/dev/null; ! tc qdisc show dev eth0 | grep tbf";
     world.shell(node, script).await.map(drop)
 }
 
-/// Removes the packet filter. Also succeeds if a reboot of the node has removed it already.
+/// Removes all rules that drop packets. Also succeeds if the rules are already gone after a reboot.
 pub(super) async fn remove_filter(world: &E2eWorld, node: &str) -> Result<()> {
-    // Deleting a table that does not exist is an error, so it is added first.
+    // Add the table first, because nft fails when it deletes a table that does not exist.
     let rules = format!("add table inet {TABLE}; delete table inet {TABLE}");
     world.rig(&["shell", node, "nft", &rules]).await.map(drop)
 }

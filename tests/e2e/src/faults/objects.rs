@@ -13,7 +13,7 @@ use serde_json::json;
 use super::Victim;
 use crate::world::{E2eWorld, merge_patch};
 
-/// An address from the range reserved for documentation, which no host has.
+/// No host has this address, because its range is reserved for documentation.
 const UNUSED_ADDRESS: &str = "192.0.2.1";
 
 /// Sets the label `role` of the victim's pod. `None` removes it.
@@ -38,7 +38,7 @@ pub(super) async fn delete_slice(world: &E2eWorld, victim: &Victim) -> Result<()
     slices.delete(slice, &DeleteParams::default()).await.map(drop).with_context(|| format!("delete {slice}"))
 }
 
-/// Adds a selector to the write Service, like a user who thinks that it was forgotten (K1).
+/// Adds a selector to the write Service, which has none by design. A user might do this by mistake (K1).
 pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let objects = victim.objects()?;
     let change = json!({"spec": {"selector": {labels::CLUSTER: objects.cluster}}});
@@ -47,7 +47,7 @@ pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()
     merge_patch(&services, name, &change).await.map(drop).with_context(|| format!("edit {name}"))
 }
 
-/// Deletes the Lease with the record. The operator restores it, so the test need not undo this fault.
+/// Deletes the Lease that holds the record. The test need not undo this: the operator restores the Lease.
 pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     match leases.delete(lease, &DeleteParams::default()).await {
@@ -56,7 +56,7 @@ pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str
     }
 }
 
-/// Changes a number in the record, but does not increase `generation` as a member's write would.
+/// Changes a number in the record. Unlike a write by a member, this does not increase `generation`.
 pub(super) async fn edit_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
     let leases: Api<Lease> = world.api(namespace);
     let found = leases.get(lease).await.context("look for the record")?;

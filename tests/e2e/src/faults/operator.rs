@@ -16,7 +16,7 @@ pub(super) async fn replicas(world: &E2eWorld, namespace: &str, name: &str) -> R
     Ok(deployment.spec.replicas.unwrap_or(1))
 }
 
-/// Scales the Deployment and waits for the result.
+/// Scales the Deployment and waits for its rollout. After scaling to 0, also waits until its pods are gone.
 pub(super) async fn scale(world: &E2eWorld, namespace: &str, name: &str, replicas: i32) -> Result<()> {
     let api: Api<Deployment> = world.api(namespace);
     let change = json!({"spec": {"replicas": replicas}});
@@ -26,7 +26,7 @@ pub(super) async fn scale(world: &E2eWorld, namespace: &str, name: &str, replica
     if replicas > 0 {
         return Ok(());
     }
-    // The Deployment's status does not count terminating pods, but they may still reconcile.
+    // A terminating operator pod may still reconcile, but the Deployment's status no longer counts it.
     let labels = changed.spec.selector.match_labels.unwrap_or_default();
     let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let (pods, of_it) = (world.api::<Pod>(namespace), ListParams::default().labels(&labels.join(",")));
@@ -37,7 +37,7 @@ pub(super) async fn scale(world: &E2eWorld, namespace: &str, name: &str, replica
     .await
 }
 
-/// Kills every process of this program on every node.
+/// Kills every process of `program` on every node.
 pub(super) async fn kill(world: &E2eWorld, program: &str) -> Result<()> {
     // Match on the command line, because the kernel truncates process names to 15 characters.
     let script = format!(

@@ -1,4 +1,4 @@
-//! Sends signals to processes of a container, from inside it or from its node.
+//! Sends signals to a container's processes, either from inside the container or from its node.
 //!
 //! A process is found by the container ID in its cgroup and by its command line. Most signals are sent from
 //! the node, because PID 1 cannot be stopped from inside its container.
@@ -60,17 +60,17 @@ pub(super) async fn signal_postmaster(world: &E2eWorld, victim: &Victim, signal:
     exec(world, &victim.namespace, &victim.pod, &["sh", "-c", &script]).await.map(drop)
 }
 
-/// Sends SIGSTOP to every process of the victim's container whose command line matches this shell pattern.
+/// Sends SIGSTOP to each process whose command line matches the shell `pattern`, in the victim's container.
 pub(super) async fn stop(world: &E2eWorld, victim: &Victim, pattern: &str) -> Result<()> {
     act_on_matching(world, victim, pattern, "kill -STOP $pid && echo $pid").await
 }
 
-/// Kills one process of the victim's container whose command line matches this shell pattern.
+/// Kills one process whose command line matches the shell `pattern`, in the victim's container.
 pub(super) async fn kill_one(world: &E2eWorld, victim: &Victim, pattern: &str) -> Result<()> {
     act_on_matching(world, victim, pattern, "kill -KILL $pid && echo $pid && break").await
 }
 
-/// Runs the shell command `act` for each matching process, and fails if the commands print nothing.
+/// Runs the shell command `act` for each process that matches `pattern`. Fails if `act` never prints output.
 async fn act_on_matching(world: &E2eWorld, victim: &Victim, pattern: &str, act: &str) -> Result<()> {
     let act = format!("case \"$(tr '\\0' ' ' < /proc/$pid/cmdline 2>/dev/null)\" in {pattern}) {act};; esac");
     let printed = world.shell(&victim.node, &each_process(&victim.container_id, &act)?).await?;
@@ -78,7 +78,7 @@ async fn act_on_matching(world: &E2eWorld, victim: &Victim, pattern: &str, act: 
     Ok(())
 }
 
-/// Kills the shim of a container, which is the parent of its PID 1.
+/// Kills the container runtime's shim process, which is the parent of the container's PID 1.
 pub(super) async fn kill_shim(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let act = "case \"$(grep NSpid /proc/$pid/status 2>/dev/null)\" in *[!0-9]1) \
                kill -KILL \"$(sed -n 's/^PPid:[[:space:]]*//p' /proc/$pid/status)\" && echo $pid;; esac";
@@ -98,18 +98,18 @@ pub(super) async fn signal_kubelet(world: &E2eWorld, node: &str, signal: &str) -
     Ok(())
 }
 
-/// Resumes all stopped processes of a container, if it still exists.
+/// Sends SIGCONT to all stopped processes of a container. Does nothing if the container is gone.
 pub(super) async fn resume(world: &E2eWorld, node: &str, container_id: &str) -> Result<()> {
     let act = "case \"$(cat /proc/$pid/stat 2>/dev/null)\" in *') T '*) kill -CONT $pid;; esac";
     let script = format!("{}; true", each_process(container_id, act)?);
     world.shell(node, &script).await.map(drop)
 }
 
-/// Freezes or thaws a container. Thawing a container that is gone is not an error.
+/// Freezes or thaws a container with the cgroup freezer. Thawing succeeds even if the container is gone.
 pub(super) async fn freeze(world: &E2eWorld, node: &str, container_id: &str, frozen: bool) -> Result<()> {
     let id = parse_container_id(container_id)?;
     let (old, new) = if frozen { ("FROZEN", "1") } else { ("THAWED", "0") };
-    // cgroup v1 and v2 use different files. Try v1 first, because a machine with both keeps the pods in v1.
+    // cgroup v1 and v2 use different files. Try v1 first: a machine with both versions puts pods in v1.
     let script = format!(
         "groups=$(find /sys/fs/cgroup -type d -name '*{id}*' 2>/dev/null); done=; \
          for group in $groups; do test -e $group/freezer.state && echo {old} > $group/freezer.state && done=1; done; \
@@ -141,8 +141,9 @@ fn parse_container_id(id: &str) -> Result<&str> {
 /// status. Fails if fewer than `least` processes were killed.
 pub(crate) async fn kill_container(world: &E2eWorld, node: &str, id: &str, least: usize) -> Result<()> {
     let id = parse_container_id(id)?;
-    // `pids` has the node's PIDs, sorted as text, so the container's PID 1 need not come first. It is the
-    // process whose last number in NSpid is 1. Backends that exit in the meantime are ignored.
+    // `pids` holds the PIDs as the node sees them, sorted as text, so the container's PID 1 may be anywhere
+    // in the list. The script recognizes PID 1 by its NSpid line, whose last number is 1. Errors of `kill`
+    // are ignored, because backends may exit in the meantime.
     let script = format!(
         "pids=$(grep -l {id} /proc/[0-9]*/cgroup 2>/dev/null | cut -d/ -f3); first=; rest=; \
          for pid in $pids; do \

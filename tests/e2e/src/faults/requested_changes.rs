@@ -1,4 +1,4 @@
-//! Changes that a user requests. They are not faults, but keep the operator busy while a real fault hits.
+//! Requests cluster changes as a user would. These are not faults, but keep the operator busy during a fault.
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
@@ -29,7 +29,8 @@ pub(super) async fn add_member(world: &E2eWorld, victim: &Victim) -> Result<Requ
     requested_change(victim, Some(instances))
 }
 
-/// Toggles `max_connections`, which restarts every PostgreSQL. If it grows, standbys restart first (P19).
+/// Toggles `max_connections` between 110 and 120, which restarts every PostgreSQL. When the value grows, the
+/// standbys restart first, because a standby's value must not be lower than the primary's (P19).
 pub(super) async fn restart_all(world: &E2eWorld, victim: &Victim) -> Result<RequestedChange> {
     const PARAMETER: &str = "max_connections";
     let found = find(world, victim).await?;
@@ -39,13 +40,13 @@ pub(super) async fn restart_all(world: &E2eWorld, victim: &Victim) -> Result<Req
     requested_change(victim, None)
 }
 
-/// Requests a new certificate authority. All members must trust it before it signs any certificate (K10).
+/// Requests a new certificate authority (CA). The new CA signs nothing until all members trust it (K10).
 pub(super) async fn replace_authority(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let value = now().to_string();
     change(world, victim, &json!({"metadata": {"annotations": {labels::ROTATE_CA: value}}})).await
 }
 
-/// Reverts the change if possible, and waits until the operator has finished.
+/// Restores the original number of members, if it was changed. Then waits until the operator has finished.
 pub(super) async fn revert(world: &E2eWorld, asked: &RequestedChange) -> Result<()> {
     if let Some(instances) = asked.instances {
         let change = json!({"spec": {"instances": instances}});

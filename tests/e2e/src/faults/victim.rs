@@ -1,4 +1,4 @@
-//! The member that a fault hits, usually the primary, in a cluster of Matriarch (this project) or Patroni.
+//! Describes the member that a fault hits, usually the primary. Matriarch or Patroni may run its cluster.
 
 use anyhow::{Context, Result};
 use api::names::{self, paths};
@@ -16,7 +16,7 @@ pub(crate) struct Victim {
     pub(crate) namespace: String,
     pub(crate) pod: String,
     pub(crate) node: String,
-    /// The container runtime's ID of the PostgreSQL container.
+    /// The ID of the PostgreSQL container, as assigned by the container runtime.
     pub(crate) container_id: String,
     /// PGDATA in the PostgreSQL container.
     pub(crate) pgdata: String,
@@ -24,7 +24,7 @@ pub(crate) struct Victim {
     pub(crate) agent: String,
     /// A shell pattern for the command line of the container's PID 1.
     pub(crate) supervisor: String,
-    /// The operator, if the system has one.
+    /// The operator's Deployment. May be `None` if the fault does not involve an operator.
     pub(crate) operator: Option<OperatorDeployment>,
     /// The objects of a Matriarch cluster, or `None` for Patroni.
     pub(crate) objects: Option<ObjectNames>,
@@ -85,10 +85,10 @@ impl Victim {
         })
     }
 
-    /// Returns another member, which is a standby as long as this member is the primary.
+    /// Returns any other member. The result is a standby as long as `self` is the primary.
     pub(crate) async fn standby(&self, world: &E2eWorld) -> Result<Self> {
         let pods = world.api::<Pod>(&self.namespace).list(&ListParams::default()).await;
-        // Only the pods of members have a PostgreSQL container, so clients are skipped here.
+        // This also skips the pods of test clients: they have no PostgreSQL container, so no `container`.
         let other = pods.context("list the members")?.iter().map(MemberPod::from).find_map(|member| {
             (member.name != self.pod).then_some((member.name, member.node?, member.container?))
         });

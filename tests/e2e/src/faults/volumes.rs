@@ -1,4 +1,4 @@
-//! Erases the volume of a member on its node, or replaces it by a small one.
+//! Erases a member's volume, or replaces the volume with a small disk. Both happen on the member's node.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Moves a standby's data to a disk with `free_mib` MiB free. A new pod then mounts that disk.
+    /// Moves a standby's data to a disk with `free_mib` MiB free, and replaces the standby's pod.
     pub(crate) async fn replace(
         world: &E2eWorld,
         cluster: &Cluster,
@@ -68,8 +68,8 @@ impl SmallDisk {
         world.shell(&self.node, &format!("rm -f {}/filler", self.directory)).await.map(drop)
     }
 
-    /// Removes the disk with its content. That uncovers the outdated original directory, so no member may use
-    /// the volume afterwards.
+    /// Unmounts the disk and discards its content. The volume then shows its outdated data from before
+    /// `replace`, so no member may use the volume afterwards.
     pub(crate) async fn remove(self, world: &E2eWorld) -> Result<()> {
         let script = format!("umount -l {0} {0}.small; rm -rf {0}.small", self.directory);
         world.shell(&self.node, &script).await.map(drop)
@@ -89,7 +89,7 @@ async fn directory(world: &E2eWorld, victim: &Victim) -> Result<String> {
     Ok(path)
 }
 
-/// Fails unless `path` is the directory of the volume `name`, since everything in it will be deleted.
+/// Fails unless `path` is the directory of the volume `name`. This guards [`erase`], which empties `path`.
 fn ensure_own_directory(name: &str, path: &str) -> Result<()> {
     let path = Path::new(path);
     let plain = !path.components().any(|part| part.as_os_str() == "..");

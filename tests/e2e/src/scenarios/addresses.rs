@@ -1,4 +1,4 @@
-//! Clients reach the cluster at every address and by every supported name, and verify its certificate.
+//! Tests that clients can reach the cluster at every address and supported name, and verify its certificate.
 
 use anyhow::{Context, Result};
 use api::conditions::types;
@@ -14,8 +14,8 @@ use crate::steps::{connect_verified, expect_condition, set_secret, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// This scenario fails if a listener or an EndpointSlice covers only one IP family, or the certificate lacks
-/// the cluster domain.
+/// This scenario fails if a listener or an EndpointSlice covers only one IP family. It also fails if the host
+/// names in the server certificate lack the DNS domain of the Kubernetes cluster.
 pub(crate) async fn reach_services(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -56,7 +56,8 @@ async fn wait_for_role(world: &E2eWorld, cluster: &Cluster, options: &str, is_st
     wait::until(options, HEAL_TIMEOUT, connect).await
 }
 
-/// Uses a certificate like that of a public authority: it names no member, and its root is in another Secret.
+/// Uses a server certificate that resembles one from a public CA. The certificate contains no member's host
+/// name, and its root certificate is in a separate Secret.
 pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("tls").await?;
     let tls = json!({"secret": {"name": "mine"}, "caSecret": {"name": "root"}});
@@ -67,7 +68,7 @@ pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let service = world.api::<Service>(&namespace).get(&cluster.write_service).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).context("the Service has no address")?;
 
-    // Each round installs a new certificate and root. The first also adds a member, which must be cloned.
+    // Each round installs a new certificate and root. The first round also adds a member, to test cloning.
     for (name, host) in [("db.example.test", "db.example.test"), ("*.other.test", "db.other.test")] {
         let authority = pki::Authority::create(host, Timestamp::now())?;
         let issued = authority.issue(&pki::Leaf::server(vec![name.to_owned()]), Timestamp::now())?;

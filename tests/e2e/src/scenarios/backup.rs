@@ -43,15 +43,17 @@ use store::backup;
 pub(crate) use targets::restore_targets;
 pub(crate) use volume::use_volume;
 
-/// Timeout for a backup of an empty database, once the pods run.
+/// Timeout for a backup of an empty database. It does not include the time to start the pods.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for a restore, which may have to wait until all WAL before its target is archived.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Backs up a cluster through a failover, and restores it into a second cluster.
+/// Backs up a cluster, causes a failover, and restores the data into a second cluster.
 ///
-/// This scenario fails if a standby removes segments before the leader has archived them, the restored
-/// cluster archives into the original's directory, or a pod cannot run pgBackRest.
+/// This scenario fails if:
+/// - a standby removes WAL segments before the leader has archived them,
+/// - the restored cluster archives into the directory of the original cluster, or
+/// - a pod cannot run pgBackRest.
 pub(crate) async fn restored(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup", 3).await?;
     let namespace = original.namespace.clone();
@@ -78,7 +80,7 @@ pub(crate) async fn restored(world: &E2eWorld) -> Result<()> {
 
 /// Waits until all WAL written so far is archived, and returns the name of the last segment.
 async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
-    // Write a WAL record first, because PostgreSQL does not switch away from an empty segment.
+    // Write a WAL record first, because `pg_switch_wal()` does nothing if the current segment is empty.
     sql(world, cluster, "SELECT pg_logical_emit_message(true, 'e2e', 'switch')").await?;
     let last = sql(world, cluster, "SELECT pg_walfile_name(pg_switch_wal())").await?;
     let archived = format!("SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name = '{last}.done'");
@@ -109,7 +111,7 @@ async fn restore(world: &E2eWorld, original: &Cluster, name: &str, target: Value
     Ok(copy)
 }
 
-/// Applies the manifest of a restored cluster without waiting. `options` go into its `bootstrap.restore`.
+/// Starts restoring `original` into a new cluster, and does not wait. Adds `options` to `bootstrap.restore`.
 async fn begin_restore(
     world: &E2eWorld,
     original: &Cluster,
@@ -129,7 +131,7 @@ async fn begin_restore(
     Cluster::minimal(world, &original.namespace, &change).await
 }
 
-/// Waits until a restored cluster is ready, and compares the values in its table `kept`.
+/// Waits until the restored cluster is ready, and checks that its table `kept` holds the `expected` values.
 async fn expect_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result<()> {
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
     ensure_rows(world, copy, expected).await
@@ -153,7 +155,7 @@ async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Resu
     .await
 }
 
-/// Waits until `BackupHealthy` is true, which needs a complete first backup, and returns `status.backup`.
+/// Waits until the condition `BackupHealthy` is true, which implies that a backup is complete.
 async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     wait::until(&format!("{} is backed up", cluster.name), BACKUP_TIMEOUT, async || {

@@ -1,4 +1,4 @@
-//! A cluster forms, clients reach it, and a standby whose pod is deleted returns with its data.
+//! Tests that a new cluster serves clients, and that a standby keeps its data when its pod is deleted.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ pub(crate) async fn ready(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Checks the pages that a member serves: its decisions with their reasons, and its metrics.
+/// Checks a member's HTTP endpoints: `/status` (its decisions and their reasons), `/metrics` and `/readyz`.
 async fn check_pages(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()> {
     let text = status_page(world, namespace, pod).await?.to_string();
     ensure!(text.contains("because") && text.contains(pod), "{pod} /status shows no decision: {text}");
@@ -67,7 +67,7 @@ async fn check_pages(world: &E2eWorld, namespace: &str, pod: &str) -> Result<()>
     Ok(())
 }
 
-/// Fails if a member with an intact volume is cloned (its incarnation changes), or its claim is replaced.
+/// Deletes a standby's pod. Fails if the standby is cloned again (its incarnation changes) or gets a new PVC.
 pub(crate) async fn members(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

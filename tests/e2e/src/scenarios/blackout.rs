@@ -1,7 +1,7 @@
-//! All nodes lose power at once and are booted one after another, in every order.
+//! All nodes lose power at once, and then boot one after another. This is repeated for every boot order.
 //!
-//! Fails if an election does not wait for the member with the last acknowledged commits, or if a member
-//! cannot start without the operator, manual help or another member.
+//! Fails if an election does not wait for the member that has the last acknowledged commits. Also fails if a
+//! member needs the operator, a person or another member in order to start.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::scenarios::failover::leader_change;
 use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::world::{E2eWorld, now};
 
-/// Timeout from the last node's start until the cluster is healthy. Three nodes start at once on one machine.
+/// Timeout for the cluster to become healthy after the last node has started. It is long, because all three
+/// nodes share one machine while they start.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// All boot orders. Index 0 is the primary, and 1 and 2 are the standbys.

@@ -1,4 +1,4 @@
-//! `durability.whenShort: block`: without enough standbys no write is acknowledged.
+//! Tests `durability.whenShort: block`: writes are acknowledged only while enough standbys are available.
 
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ use crate::world::{E2eWorld, now};
 
 /// Writes count as blocked after this time without an acknowledgement.
 const BLOCKED_AFTER_MICROS: u64 = 3_000_000;
-/// How long the scenario checks that no write is acknowledged. This is several times `failover.shrinkAfter`,
-/// after which `whenShort: continue` would resume writes.
+/// How long writes must stay blocked. With `whenShort: continue`, writes would resume after
+/// `failover.shrinkAfter`, so the scenario waits several times as long.
 const STALL_DURATION: Duration = Duration::from_secs(20);
 
-/// Deletes the pods of both standbys while no node accepts pods, so that the new ones have to wait.
+/// Cordons all nodes and deletes the pods of both standbys, so that their replacement pods stay pending.
 ///
-/// Fails if the primary removes its last standbys from the electorate or refuses readers while it waits. Also
-/// fails if an acknowledged write is lost, or `QuorumAvailable` does not report the missing quorum.
+/// Fails if the primary removes its last standbys from the electorate, or refuses reads while writes are
+/// blocked. Also fails if an acknowledged write is lost, or the condition `QuorumAvailable` stays true.
 pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("block").await?;
     let change = json!({"spec": {"durability": {"acks": 1, "whenShort": "block"}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
-    // Reads through pgwrite are reads on the primary.
+    // Point the reader at the write Service, to check that the primary still serves reads.
     let options = ClientOptions { read_host: Some(cluster.write_host()), ..ClientOptions::default() };
     let client = ClientPod::start(world, &cluster, &options).await?;
 

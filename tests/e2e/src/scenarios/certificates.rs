@@ -1,7 +1,7 @@
 //! The certificate authority is replaced while clients write (K10).
 //!
-//! Fails if the new authority signs a certificate before every member trusts it, a member needs a restart to
-//! load its certificate, or the old authority is never removed.
+//! Fails if the new authority signs a certificate before every member trusts that authority. Also fails if a
+//! member needs a restart to load its certificate, or if the old authority is never removed.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::scenarios::failover::{self, start_bystander};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// The replacement is slow on purpose: clients get two minutes to read the new authority from their Secret.
+/// Replacing the authority is slow on purpose: clients get two minutes to load the new CA certificate.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Requests a new authority by annotating the cluster. A failover afterwards shows that the members trust

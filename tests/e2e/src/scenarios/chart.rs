@@ -1,7 +1,7 @@
-//! The operator's chart is uninstalled and installed again, while the clusters keep running.
+//! The operator's Helm chart is uninstalled and installed again, while the PostgreSQL clusters keep running.
 //!
-//! This scenario fails if uninstalling deletes CRDs or databases, or if a namespaced operator acts outside
-//! its namespaces or needs cluster-wide rights.
+//! This scenario fails if uninstalling deletes CRDs or databases. It also fails if an operator that is
+//! limited by `watchNamespaces` acts in other namespaces, or needs cluster-wide permissions.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
 }
 
 /// Checks the cluster without an operator, then with an operator that watches only the cluster's namespace.
-/// Returns a second cluster in another namespace, which that operator must ignore.
+/// Creates a second cluster in another namespace, checks that the operator ignores it, and returns it.
 async fn check_without_operator(
     world: &E2eWorld,
     cluster: &Cluster,
@@ -109,7 +109,7 @@ impl HelmRelease {
         self.install(world, &world.tree, &json!({})).await
     }
 
-    /// Installs or upgrades the chart from the checkout `tree`, with a merge patch over the original values.
+    /// Installs or upgrades the chart from the git checkout at `tree`. Merges `change` into the saved values.
     pub(super) async fn install(&self, world: &E2eWorld, tree: &Path, change: &Value) -> Result<()> {
         let mut values = self.values.clone();
         merge(&mut values, change);

@@ -1,4 +1,4 @@
-//! The operator is down or replaced, or the API server is down: databases are not affected.
+//! Tests that databases keep working while the operator is down or replaced, or while the API server is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::world::{E2eWorld, now};
 
 const API_OUTAGE: Duration = Duration::from_secs(60);
 
-/// This scenario fails if a failover, or the update of a label or an EndpointSlice, waits for the operator.
+/// This scenario fails if the operator is needed for a failover, or to update a label or an EndpointSlice.
 pub(crate) async fn operator_down(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -61,7 +61,8 @@ pub(super) async fn without_api(world: &E2eWorld, cluster: &Cluster, away: Durat
     client.finish(world, cluster).await
 }
 
-/// Fails if member pods take the agent from the operator's current image instead of the pinned one (K12).
+/// Upgrades the operator, and fails if that restarts any member. Existing members must keep the agent image
+/// that is pinned for their cluster, instead of switching to the operator's new image (K12).
 pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -76,7 +77,7 @@ pub(crate) async fn operator_upgraded(world: &E2eWorld) -> Result<()> {
     for node in world.nodes().await? {
         world.rig(&["shell", &node, "ctr", "images", "tag", "--force", &old, &new]).await?;
     }
-    // A new chart version changes two things: the operator's image, and the agent image for new clusters.
+    // Imitate a chart upgrade, which changes both the operator's image and the agent image for new clusters.
     let image = |image: &str| {
         let arguments: Vec<String> =
             container.args.iter().flatten().map(|word| word.replace(&old, image)).collect();

@@ -21,12 +21,14 @@ use crate::faults::exec;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-/// A role and a database for the cluster of `minimal.yaml`.
+/// A file in `examples/`. It defines a role and a database for the cluster in `minimal.yaml`.
 pub(super) const EXAMPLE: &str = "databases.yaml";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Fails if the operator lacks permissions on the resources, or the role cannot log in with its Secret or
-/// does not own its database. Also fails if a finalizer stays, or is removed before the drop in PostgreSQL.
+/// This scenario fails if:
+/// - the operator lacks RBAC permissions for PostgresRole or PostgresDatabase,
+/// - the role cannot log in with its Secret, or does not own its database, or
+/// - a finalizer is never removed, or is removed before PostgreSQL has dropped the role or database.
 pub(crate) async fn from_resources(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

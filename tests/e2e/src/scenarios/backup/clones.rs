@@ -1,4 +1,4 @@
-//! Backups and clones spare the leader: a backup reads a standby, and new members are cloned from the backup.
+//! Tests two ways to take load off the leader: backing up a standby, and cloning new members from a backup.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -23,7 +23,7 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     let backup = request_backup(world, &cluster, "of-standby").await?;
     ensure!(backup.standby.is_some(), "the leader's files were read: {backup:?}");
 
-    // Fail over, so that the backup is on an earlier timeline than the leader.
+    // Fail over, so that the leader is on a later timeline than the backup.
     run_fault_on(world, &cluster, Fault::Delete, 2).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
     archive_all(world, &cluster).await?;
@@ -31,8 +31,8 @@ pub(crate) async fn spare_leader(world: &E2eWorld) -> Result<()> {
     expect_rows(world, &copy, "1,2").await?;
     add_member_from_backup(world, &cluster, 2).await?;
 
-    // With the default `cloneFromSize`, the next member is cloned from the leader. Damage a page there, so
-    // that pg_basebackup fails and the member must fall back to the backup.
+    // The database is smaller than the default `cloneFromSize`, so the next member tries to clone the leader.
+    // Damage a page on the leader, so that pg_basebackup fails and the member must fall back to the backup.
     change_backup(world, &cluster, &json!({"cloneFromSize": null})).await?;
     sql(world, &cluster, "CHECKPOINT").await?;
     let table = sql(world, &cluster, "SELECT pg_relation_filepath('rotten')").await?;

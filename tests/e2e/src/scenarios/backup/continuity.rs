@@ -1,5 +1,5 @@
-//! Tests that the WAL archive continues when a cluster is deleted and created again, and after a forced
-//! promotion (B1, B7).
+//! Tests that a cluster keeps using the same WAL archive after it is deleted and created again, and after a
+//! forced promotion (B1, B7).
 
 use anyhow::{Context, Result, ensure};
 use api::names::{self, labels};
@@ -30,7 +30,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     ensure!(wait_for_backup(world, &cluster).await?.cluster_uid == directory, "the archive has moved");
     sql(world, &cluster, "INSERT INTO kept VALUES (2)").await?;
 
-    // Scale down to the leader and archive a row that the standby lacks. Then delete the leader's volume.
+    // Remove the standby, and archive row 99, which only the leader has. Then delete the leader's volume.
     create(1).await?.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     sql(world, &cluster, "INSERT INTO kept VALUES (99)").await?;
     let abandoned = request_backup(world, &cluster, "abandoned").await?;
@@ -54,7 +54,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     wait_for_backup(world, &cluster).await?;
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, "1,2,3").await?;
 
-    // This restore follows the lost leader's timeline, so it must skip backups from after the promotion.
+    // Restore the former leader's timeline. The restore must skip backups taken after the forced promotion.
     expect_rows(world, &restore(world, &cluster, "earlier", json!({"timeline": timeline})).await?, "1,2,99")
         .await?;
     let named =

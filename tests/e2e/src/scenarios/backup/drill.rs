@@ -12,8 +12,8 @@ use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// This scenario fails if the temporary cluster archives WAL, if the SQL checks run as superuser, if the
-/// operator may not create PostgresClusters, or if a drill leaves volumes behind.
+/// This scenario fails if the temporary cluster archives WAL, or if the SQL checks run as superuser. It also
+/// fails if the operator lacks permission to create PostgresClusters, or if a drill leaves volumes behind.
 pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "backup-drill", 3).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -33,8 +33,8 @@ pub(crate) async fn drills(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&cluster.namespace).await
 }
 
-/// Schedules a drill with these checks. Waits until `RestoreDrillPassed` has this `status`, and the drill's
-/// cluster and volume are gone.
+/// Schedules a drill that runs the SQL `checks`. Waits until the condition `RestoreDrillPassed` has the given
+/// `status`, and then until the temporary cluster and its volume are gone.
 async fn drill(world: &E2eWorld, cluster: &Cluster, checks: &Value, status: &str) -> Result<LastDrill> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let wanted = json!({"cron": "* * * * *", "sql": checks});

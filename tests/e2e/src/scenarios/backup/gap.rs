@@ -1,5 +1,5 @@
-//! The backup store is unreachable for ten minutes, in which more WAL is written than the volumes may keep.
-//! Unarchived WAL is then dropped, which leaves a gap in the archive (B5).
+//! Makes the backup store unreachable for ten minutes, and meanwhile writes more WAL than a member may keep.
+//! The members then drop unarchived WAL, which leaves a gap in the archive (B5).
 //!
 //! Fails if WAL piles up without limit, the gap is not reported, or a new leader forgets the gap.
 
@@ -15,11 +15,12 @@ use crate::cluster::HEAL_TIMEOUT;
 use crate::faults::exec;
 use crate::world::E2eWorld;
 
-/// One row is written per [`INTERVAL`]. A WAL switch after each uses up a 4 MiB segment, 800 MiB in total.
+/// One row is written per [`INTERVAL`], followed by a WAL switch. Each row thus uses a whole 4 MiB segment,
+/// which makes 800 MiB in total.
 const ROWS: u32 = 200;
 const INTERVAL: Duration = Duration::from_secs(3);
-/// The most WAL that a member may keep: a fifth of the volume for unarchived WAL, a tenth for the WAL between
-/// checkpoints, and some slack.
+/// The most WAL that a member may keep on its 1 GiB volume. This is a fifth of the volume for unarchived WAL,
+/// plus a tenth for the WAL between checkpoints, plus some slack.
 const MOST_WAL_MIB: u32 = 400;
 
 pub(crate) async fn close_gap(world: &E2eWorld) -> Result<()> {

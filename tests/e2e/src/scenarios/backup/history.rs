@@ -1,7 +1,7 @@
 //! Restores a cluster after several failovers: to a point in time under load, and to the end of the archive.
 //!
-//! Fails if a restore misses the later timelines, if a standby removes WAL segments too early, or if writes
-//! that a failover discarded reach the archive from the former primary.
+//! Fails if a restore does not follow the timeline switches, or if a standby removes WAL segments too early.
+//! Also fails if a former primary archives writes that a failover has discarded.
 
 use std::time::Duration;
 
@@ -20,11 +20,11 @@ const SELECT_ROWS: &str = "SELECT writer, n FROM t ORDER BY writer, n";
 /// How long clients write before and after the restore target.
 const WRITE_DURATION: Duration = Duration::from_secs(3);
 
-/// Causes three failovers, picks a restore target under load, then cuts off the primary during writes.
+/// Causes three failovers, and picks a restore target while clients write. Then cuts off the primary's node.
 pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let original = start_cluster(world, "backup-history", 3).await?;
     let namespace = original.namespace.clone();
-    // The node that runs the backups' object store must not be the one that is cut off later.
+    // A later step cuts off the leader's node. The backup store must stay reachable, so spare its node.
     let spared = store::node(world, &namespace).await?;
     let options = ClientOptions { node: Some(spared.clone()), ..ClientOptions::default() };
     let client = ClientPod::start(world, &original, &options).await?;
@@ -69,7 +69,8 @@ pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Cuts off the leader's node while a client on that node writes. Returns that client after the recovery.
+/// Starts a second client on the leader's node, and cuts off that node. Returns the second client once the
+/// cluster is healthy again.
 async fn cut_off_the_leader(world: &E2eWorld, cluster: &Cluster, client: &ClientPod) -> Result<ClientPod> {
     let seen = cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     let leader = seen.leader_pod()?.clone();

@@ -1,8 +1,8 @@
 //! Follows `docs/backup.md`: runs each block of commands unchanged, and applies each block of YAML.
 //!
-//! Only the address of the store, the number of members and the schedule of the restore drill differ from the
-//! page. This scenario fails if a command fails or prints nothing, the API lacks a field, or the page has a
-//! block that no step here uses.
+//! The test changes only the object store's address, the number of members and the restore drill's schedule.
+//! It fails if a command fails or prints nothing, or if the YAML uses a field that the CRD lacks. It also
+//! fails if `docs/backup.md` has a block that the test does not use.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams};
@@ -50,7 +50,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     archive_all(world, &cluster).await?;
     world.remove_namespace(&home).await?;
 
-    // Recover with only the bucket and the key file, because the first namespace is gone.
+    // The cluster's namespace is gone. Recover from only the bucket and the saved key, `pg-backup-key.txt`.
     let empty = world.namespace("backup-recovery").await?;
     set_secret(world, &empty, "ca", &authority).await?;
     manual.run(&empty, "--from-file=passphrase").await?;
@@ -74,9 +74,9 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&storage).await
 }
 
-/// Runs the code blocks of the page in a shell, as a reader would.
+/// Runs the code blocks of `docs/backup.md` in a shell, as a reader would.
 struct ManualWalkthrough {
-    /// The blocks that were not used yet, each with its language in the first line.
+    /// The blocks that are still unused. The first line of each block names its language, such as `yaml`.
     unread: Vec<&'static str>,
     /// Shell commands that point kubectl to the rig.
     environment: String,
@@ -89,7 +89,7 @@ impl ManualWalkthrough {
         Ok(Self { unread, environment: world.rig(&["env"]).await?, directory: tempfile::tempdir()? })
     }
 
-    /// Removes and returns the first unread block that contains these words.
+    /// Removes and returns the first unread block that contains `words`.
     fn take_block(&mut self, words: &str) -> Result<&'static str> {
         let index = self.unread.iter().position(|block| block.contains(words));
         let block = self.unread.remove(index.with_context(|| format!("the page has no block with {words}"))?);

@@ -1,7 +1,7 @@
 //! Makes mistakes in `spec.backup` and its Secrets while the cluster runs.
 //!
-//! This scenario fails if an error message does not say what to correct, if a correction needs a restart, or
-//! if the leader does not set up a backup repository that changes during its epoch.
+//! This scenario fails if an error message does not say what to correct, or if a correction needs a restart.
+//! It also fails if the backup repository changes within an epoch and the leader does not initialize it.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::{BACKUP_HEALTHY, SPEC_VALID};
@@ -35,8 +35,8 @@ pub(crate) async fn correct_mistakes(world: &E2eWorld) -> Result<()> {
         cluster.patch(world, &json!({"spec": {"backup": {"repositories": [repository]}}})).await?;
         expect_condition(world, &cluster, BACKUP_HEALTHY, "False", advice).await?;
     }
-    // Correct only the Secret, with a BOM and CRLF as in a file saved on Windows. The prefix stays `moved`,
-    // so the leader must take a first backup there.
+    // Correct only the Secret. The new value has a byte order mark and CRLF, like a file saved on Windows.
+    // The S3 prefix is still `moved`, which holds no backup yet, so the leader must take a first backup.
     secret["AWS_SECRET_ACCESS_KEY"] = json!(format!("\u{feff}{}\r\n", store::CREDENTIALS[1].1));
     set_secret(world, &cluster.namespace, "wrong", &secret).await?;
     expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;

@@ -1,7 +1,6 @@
-//! The object store for backups is unreachable during heavy writes, and the leader's volume is lost
-//! meanwhile.
+//! Makes the backup store unreachable, writes heavily, and deletes the leader's volume during the outage.
 //!
-//! Fails if standbys remove segments before they are archived, or a new leader archives only its own WAL.
+//! Fails if standbys remove unarchived WAL segments, or if the new leader archives only its own WAL.
 
 use anyhow::{Context, Result, ensure};
 use api::conditions::types;
@@ -14,7 +13,7 @@ use super::{archive_all, backup, expect_condition, restore, sql, store, wait_for
 use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::world::E2eWorld;
 
-/// `STATEMENTS` inserts of [`ROWS`] rows each write about 200 MB.
+/// The number of INSERT statements. Each inserts [`ROWS`] rows, and together they write about 200 MB.
 const STATEMENTS: usize = 20;
 const ROWS: usize = 10_000;
 const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
@@ -23,7 +22,7 @@ const SUM: &str = "SELECT count(*), sum(hashtext(text)::bigint) FROM large";
 pub(crate) async fn outage(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("backup-outage").await?;
     store::start(world, &namespace).await?;
-    // Members keep unarchived WAL only up to a fifth of the volume, and the outage's 200 MB must fit.
+    // Unarchived WAL may fill at most a fifth of the volume. With 2 GiB, the 200 MB of this test fit.
     let change = json!({"spec": {"backup": backup(), "storage": {"size": "2Gi"}}});
     let original = Cluster::minimal(world, &namespace, &change).await?;
     original.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

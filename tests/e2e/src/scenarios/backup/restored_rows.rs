@@ -1,11 +1,11 @@
-//! Checks a restored database against the logs of the clients that wrote to the original.
+//! Checks a restored database against the logs of the clients that wrote to the original cluster.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-/// The writer's name and the attempt number.
+/// A row that a test client wrote: the name of the writer, and the number of its write attempt.
 pub(super) type Row = (String, i64);
 
 #[derive(Deserialize)]
@@ -15,8 +15,9 @@ enum WriterLogLine {
     Writer { writer: String, mode: String },
 }
 
-/// Checks a restore to `moment`, in microseconds since 1970. Rows acknowledged before `moment` must exist,
-/// and rows attempted after it must not. Returns the number of required rows, and the violations.
+/// Checks the rows of a database that was restored to `moment` (microseconds since 1970). Rows acknowledged
+/// before `moment` must exist. Rows whose write began after `moment` must not exist.
+/// Returns the number of rows that must exist, and a message for each violation.
 pub(super) fn compare(log: &str, restored: &BTreeSet<Row>, moment: u64) -> Result<(usize, Vec<String>)> {
     let (mut writer, mut acknowledged, mut wrong) = (None, 0, Vec::new());
     for (number, line) in log.lines().enumerate() {

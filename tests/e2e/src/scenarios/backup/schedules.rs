@@ -1,4 +1,4 @@
-//! Backups by schedule and on demand, and the removal of old ones, as `kubectl get pgbackup` shows them.
+//! Tests scheduled backups, on-demand backups and the expiry of old backups, by listing PostgresBackups.
 
 use std::time::Duration;
 
@@ -16,8 +16,10 @@ use crate::world::E2eWorld;
 /// Time limit for a scheduled backup: up to a minute until it starts, plus the time that it takes.
 const SCHEDULE_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Fails if a new leader repeats the backups of its predecessor, if an expired full backup or one of its
-/// incremental backups is still listed, or if a PostgresBackup blocks the deletion of its namespace.
+/// This scenario fails if:
+/// - a new leader repeats backups that the former leader has already taken,
+/// - an expired full backup, or one of its incremental backups, is still listed, or
+/// - a PostgresBackup blocks the deletion of its namespace.
 pub(crate) async fn scheduled(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("schedules").await?;
     store::start(world, &namespace).await?;

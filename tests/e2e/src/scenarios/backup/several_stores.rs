@@ -1,7 +1,9 @@
 //! One cluster backs up to S3, Azure and GCS at once.
 //!
-//! The scenario checks that an unreachable repository does not delay the others, that WAL is kept until every
-//! repository has it, and that a repository added later gets the history file of the current timeline.
+//! The scenario checks that:
+//! - an unreachable repository does not delay the other repositories,
+//! - WAL is kept until every repository has it, and
+//! - a repository that is added later gets the history file of the current timeline.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::BACKUP_HEALTHY;
@@ -16,8 +18,8 @@ use crate::world::E2eWorld;
 
 /// `only-for-tests` in Base64.
 const AZURE_KEY: &str = "b25seS1mb3ItdGVzdHM=";
-/// A script that makes a shared access signature (SAS) for the Azure account, creates the blob container
-/// `backups` with it, and prints the SAS.
+/// A Node.js script. It makes a shared access signature (SAS) for the Azure account, uses the SAS to create
+/// the blob container `backups`, and prints the SAS.
 const CREATE_CONTAINER: &str = r"
 const grant = {sp: 'rwdlac', ss: 'b', srt: 'sco', se: '2099-01-01T00:00:00Z', sv: '2019-12-12'};
 const signed = ['matriarch', grant.sp, grant.ss, grant.srt, '', grant.se, '', '', grant.sv, ''].join('\n');
@@ -89,7 +91,7 @@ async fn start_azure(world: &E2eWorld, namespace: &str) -> Result<Value> {
     }}))
 }
 
-/// Starts the GCS emulator, and returns a repository on it.
+/// Starts the GCS emulator, and returns an entry for `spec.backup.repositories` that points to it.
 async fn start_gcs(world: &E2eWorld, namespace: &str) -> Result<Value> {
     // The emulator does not check signatures, so any private key will do.
     let now = jiff::Timestamp::now();

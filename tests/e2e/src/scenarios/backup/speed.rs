@@ -1,8 +1,10 @@
-//! `bench backup`: measures our backup against pgBackRest run by hand, and pgbench with WAL archiving against
-//! pgbench without it.
+//! `bench backup` makes two comparisons, each with two sides:
+//! - a backup through Matriarch against a manual pgBackRest run,
+//! - pgbench with WAL archiving against pgbench without archiving.
 //!
-//! Changes in the machine's speed must favor neither side. So the backups run in alternating order, and both
-//! pgbench runs happen at once, in two pods with equal CPU shares. Archiving counts against its pod's share.
+//! The machine's speed varies, and this must not favor either side. So the two backups take turns at going
+//! first. The two pgbench runs happen at the same time, in two pods with equal CPU shares. The CPU time for
+//! archiving counts against the share of the pod that archives.
 
 use std::time::{Duration, Instant};
 
@@ -30,10 +32,10 @@ pub(crate) struct Arguments {
     /// How many megabytes of rows are added to the pgbench tables before the backups.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(100..=5000))]
     megabytes: u32,
-    /// The number of full backups on each side.
+    /// The number of full backups with each method: through Matriarch, and with a manual pgBackRest run.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     reps: u32,
-    /// The number of pgbench runs on each side.
+    /// The number of pgbench runs on each of the two clusters, with and without archiving.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
     /// The duration of each pgbench run. It should be long enough to fill several WAL segments.
@@ -45,7 +47,7 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     let namespace = world.namespace("backup-speed").await?;
     store::start(world, &namespace).await?;
     let form = async |name: &str, backup| {
-        // Autovacuum and checkpoints of one side would slow both sides down at random.
+        // Avoid autovacuum and timed checkpoints: in either cluster, they would slow both clusters at random.
         let postgres = json!({"parameters": {"autovacuum": "off", "checkpoint_timeout": "1h"}});
         let spec =
             json!({"instances": 1, "storage": {"size": "50Gi"}, "postgres": postgres, "backup": backup});
@@ -58,8 +60,8 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     let (archived, plain) = (form("archived", Some(backup())).await?, form("plain", None).await?);
     wait_for_backup(world, &archived).await?;
     archive_all(world, &archived).await?;
-    // The first backup made a checkpoint on one side, and after a checkpoint PostgreSQL logs full pages. Make
-    // a checkpoint on both sides, so that they start alike.
+    // After a checkpoint, PostgreSQL writes full-page images to the WAL. The first backup caused a checkpoint
+    // only in `archived`. So run a checkpoint in both clusters, to give them the same starting state.
     for cluster in [&archived, &plain] {
         sql(world, cluster, "CHECKPOINT").await?;
     }
@@ -97,8 +99,9 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
     Ok(())
 }
 
-/// Measures Matriarch's rate and the reference rate `pairs` times. Returns cells for the results table: the
-/// number of pairs, the median of each rate, and the median, lowest and highest ratio of the two.
+/// Calls `measure_pair` `pairs` times. Each call returns Matriarch's rate and the reference rate.
+/// Returns these cells of the results table: the number of pairs, the median of each rate, and Matriarch's
+/// rate as a percentage of the reference (median, lowest and highest).
 async fn compare(pairs: u32, measure_pair: impl AsyncFn(u32) -> Result<(f64, f64)>) -> Result<String> {
     let (mut our_rates, mut peer_rates, mut shares) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..pairs {
@@ -124,7 +127,8 @@ async fn pgbench(world: &E2eWorld, cluster: &Cluster, seconds: u32) -> Result<f6
     rate.with_context(|| format!("pgbench reports no rate: {report}"))
 }
 
-/// Returns when the PostgresBackup is `Completed`, so the time includes the operator and the API server.
+/// Creates a PostgresBackup and waits until it is `Completed`. The measured time therefore includes the
+/// delays of the operator and the API server.
 async fn request_backup(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let (objects, name) =
         (world.api::<PostgresBackup>(&cluster.namespace), format!("full-{}", world.next_number()));
@@ -140,7 +144,7 @@ async fn request_backup(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Uses the agent's configuration, so that both sides compress and encrypt alike.
+/// Runs pgBackRest with the agent's configuration file, so that compression and encryption match Matriarch's.
 async fn back_up_by_hand(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let program = format!("{}/pgbackrest", paths::PGBACKREST);
     let configuration = format!("--config={}/pgbackrest/backup-main/pgbackrest.conf", paths::TLS);
@@ -149,7 +153,7 @@ async fn back_up_by_hand(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     run_in_member(world, cluster, &command).await.map(drop)
 }
 
-/// Uses kubectl, because these programs run longer than `faults::exec` allows.
+/// Uses `kubectl exec`, because the benchmark's commands would exceed the timeout of `faults::exec`.
 async fn run_in_member(world: &E2eWorld, cluster: &Cluster, command: &[&str]) -> Result<String> {
     let pod = names::pod(&cluster.name, 0);
     world.rig(&[&["kubectl", "exec", "-n", &cluster.namespace, &pod, "--"], command].concat()).await

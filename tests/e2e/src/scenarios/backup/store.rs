@@ -49,7 +49,7 @@ pub(super) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: 
     patched.context("change the Service of the store").map(drop)
 }
 
-/// Starts the S3 server, and makes the Secrets for its clients. Returns the certificate of its authority.
+/// Starts the S3 server, and creates the Secrets for its clients. Returns the server's CA certificate.
 pub(super) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
     set_secret(world, namespace, KEY, &json!({"passphrase": "also-only-for-tests"})).await?;
     let [(_, access), (_, secret)] = CREDENTIALS;
@@ -60,8 +60,8 @@ pub(super) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
     start_server(world, namespace, S3_SERVER, CREDENTIALS.into_iter().collect(), container).await
 }
 
-/// Starts a pod with the image `name`, and waits until it listens on port 7070. The entries of `secret` and a
-/// new certificate go into a Secret mounted as `/tls`. Returns the certificate of the issuing CA.
+/// Starts a pod with the image `rig.test/<name>`, and waits until it listens on port 7070. The pod mounts a
+/// Secret at `/tls`, which holds the entries of `secret` and a new certificate. Returns the CA certificate.
 pub(super) async fn start_server(
     world: &E2eWorld,
     namespace: &str,
@@ -106,7 +106,7 @@ pub(super) async fn start_server(
     }))?;
     let pods = world.api::<Pod>(namespace);
     let listens = async || {
-        // Retry the creation too, because a new namespace refuses pods until it has its ServiceAccount.
+        // Create the pod inside the retry loop: a new namespace refuses pods until its ServiceAccount exists.
         let pod = match pods.get_opt(name).await? {
             Some(pod) => pod,
             None => pods.create(&PostParams::default(), &pod).await?,

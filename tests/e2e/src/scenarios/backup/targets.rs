@@ -1,6 +1,6 @@
-//! Tests a restore to each kind of target, and that mistakes in `bootstrap.restore` are refused.
+//! Tests restores to each kind of recovery target, and restores with mistakes in `bootstrap.restore`.
 //!
-//! Fails if a restore ignores its target, or a refusal does not say what can be restored.
+//! Fails if a restore ignores its target, or if an error message does not say what can be restored.
 
 use anyhow::{Result, ensure};
 use api::conditions::types::READY;

@@ -26,7 +26,7 @@ pub(crate) async fn use_volume(world: &E2eWorld) -> Result<()> {
     })
     .await?;
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
-    // The row is not archived yet, so stopping the cluster must archive it.
+    // Row 2 is not archived yet. The leader must archive it when the cluster stops.
     original.patch(world, &json!({"spec": {"instances": 0}})).await?;
     expect_condition(world, &original, types::READY, "False", "no member runs").await?;
 
