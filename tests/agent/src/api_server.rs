@@ -1,8 +1,8 @@
-//! A small fake API server with everything that agents use: named objects, lists and watches by name,
-//! compare-and-swap, merge patches, and server-side apply of a status.
+//! A small fake API server with the features that agents use: access to objects by name, lists and watches
+//! by name, compare-and-swap, merge patches, and server-side apply of a status.
 //!
-//! Each server is one namespace with one cluster. As on a real API server, a write that changes nothing keeps
-//! the resourceVersion, and a watch never misses an event.
+//! Each server holds one namespace with one PostgresCluster. As on a real API server, a write that changes
+//! nothing keeps the resourceVersion, and a watch never misses an event.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
     events: Vec<WatchEvent>,
-    /// Describes the last write of each writer and kind. A kind is a verb and a resource: `update leases`.
+    /// A description of the last write, keyed by writer and by verb and resource, such as `update leases`.
     last_writes: BTreeMap<(String, String), String>,
 }
 
@@ -75,7 +75,7 @@ impl FakeApiServer {
         self.store.put(resource, object);
     }
 
-    /// Describes this writer's last write of the kind `what`, such as `update leases`.
+    /// Describes the last write by `writer` that matches `what`, a verb and a resource: `update leases`.
     pub fn last_write(&self, writer: &str, what: &str) -> Option<String> {
         let content = self.store.state.lock().unwrap();
         content.last_writes.get(&(writer.to_owned(), what.to_owned())).cloned()
@@ -262,8 +262,8 @@ fn name_of(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Names the object and, for the Lease, the fields of the record that changed. The crash tests identify a
-/// write by this text.
+/// Returns the object's name and, for the Lease, the names of the record's changed fields. The crash tests
+/// identify a write by this text.
 fn describe_update(stored: &Value, new: &Value) -> String {
     let record = |of: &Value| -> Value {
         let text = of["metadata"]["annotations"][kubernetes::record::RECORD_ANNOTATION].as_str();

@@ -16,7 +16,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
 
     cluster.member("pg-1").kill();
     cluster.wait_for_roles("a leader alone", "pg-0", None).await?;
-    // The leader switches to the new authority at once, without a period of trusting both.
+    // Replace the authority in one step: there is no period in which both authorities are trusted.
     objects::put_certificates(&cluster.api);
     for kind in ["server", "client", "peer"] {
         until("the leader's new certificates", || has_current_certificate(cluster, "pg-0", kind)).await?;
@@ -39,7 +39,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that the member's copy of a certificate is the one in the Secret.
+/// Checks that the member's copy of a certificate equals the certificate in the Secret.
 fn has_current_certificate(cluster: &TestCluster, member: &str, kind: &str) -> Result<(), String> {
     let secret = match kind {
         "server" => names::server_secret(objects::CLUSTER),

@@ -1,9 +1,11 @@
-//! Tests that a mistake in the settings of a new cluster is reported with PostgreSQL's own message, and that
-//! editing the settings corrects it while the cluster has no data.
+//! Tests that a mistake in the settings of a new cluster is reported with PostgreSQL's own message. Also
+//! tests that the user can correct the mistake by editing the settings, as long as the cluster has no data.
 //!
-//! Each case is a cluster whose settings are wrong from the start. The test fails if an error appears only in
-//! the log, if the epoch grows with every attempt, if a data directory keeps the wrong settings, or if a
-//! member that has tried to initialize the cluster cannot become a standby afterwards.
+//! Each case is a cluster whose settings are wrong from the start. The test fails if:
+//! - an error appears only in the log;
+//! - the epoch grows with every attempt to initialize the cluster;
+//! - a data directory keeps the wrong settings;
+//! - a member cannot become a standby after it has tried to initialize the cluster.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,7 +34,7 @@ struct Case {
     mistake: Value,
     /// The field of a member's status that reports the mistake.
     field: &'static str,
-    /// Part of the expected message, or empty if the mistake needs no correction.
+    /// Part of the expected error message. Empty if the cluster must recover without a correction.
     message: &'static str,
     /// The correction, as a merge patch.
     correction: Value,
@@ -153,7 +155,7 @@ pub(crate) async fn run_all(binaries: &Binaries) -> (usize, usize) {
 }
 
 impl Case {
-    /// Waits until the status reports the mistake, and checks that there is no data.
+    /// Waits until the status reports the mistake, and checks that the cluster is still uninitialized.
     async fn wait_for_report(&self, cluster: &TestCluster) -> anyhow::Result<()> {
         let is_reported = || {
             let members = cluster.status()["members"].as_array().cloned().unwrap_or_default();

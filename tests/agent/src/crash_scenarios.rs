@@ -1,5 +1,6 @@
-//! The scenarios in which an agent is killed, and their final states. Each cluster runs the scenarios in the
-//! order of `CrashScenario::ALL`.
+//! The scenarios of the crash tests. A crash test kills an agent after one *step*: an action with an outside
+//! effect, such as writing a file. The cluster must still reach the final state of the *reference run*, in
+//! which no agent is killed. Each cluster runs the scenarios in the order of `CrashScenario::ALL`.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
@@ -18,15 +19,15 @@ use crate::state;
 use crate::steps::AgentStep;
 use crate::test_cluster::{TestCluster, has_roles};
 
-/// A scenario that takes longer counts as hanging. The timeout is long because, on a busy machine, a
-/// supervisor may kill PostgreSQL for missing heartbeats, and then everything has to start again.
+/// A scenario that takes longer than this counts as hanging. The timeout is long because, on a busy machine,
+/// an agent may miss heartbeats. Its supervisor then kills PostgreSQL, which has to start again.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// How long the state must stay unchanged before a scenario without a kill counts as finished.
+/// How long the state must stay unchanged before the reference run counts as finished.
 const SETTLE_TIME: Duration = Duration::from_millis(2500);
-/// The agent is killed after a chosen step, such as a write to a file. If the cluster reaches its final state
-/// first, the test waits this long for the step, because some come late (maintenance, for example).
+/// The cluster may reach its final state before the step that triggers the kill, because some steps, such as
+/// maintenance, come late. The test then waits this long for that step.
 const LATE_STEP_WAIT: Duration = Duration::from_secs(6);
 /// The settings for scenarios in which the primary does not come back.
 const FAST_FAILOVER: TestSettings<'static> =
@@ -53,11 +54,11 @@ pub(crate) enum CrashScenario {
 
 #[derive(Debug)]
 pub(crate) struct ScenarioResult {
-    /// The steps of the member under test.
+    /// The steps of the agent that the scenario tests.
     pub(crate) steps: Vec<AgentStep>,
     /// The final state of the cluster.
     pub(crate) end: Value,
-    /// Whether the agent was killed. False if the chosen step never occurred.
+    /// Whether the agent was killed. False if the step that triggers the kill never occurred.
     pub(crate) killed: bool,
 }
 
@@ -107,9 +108,9 @@ impl CrashScenario {
         }
     }
 
-    /// Runs the scenario and kills the agent once it has taken the externally visible step `kill_after`. The
-    /// scenario must end in the state `wanted`. If `wanted` is `None`, this is the reference run: it only has
-    /// to reach the expected roles, and its final state is passed to the other runs as `wanted`.
+    /// Runs the scenario and kills the agent after the step `kill_after`. The scenario must end in the state
+    /// `wanted`. The reference run passes `None` as `wanted` and only has to reach the expected roles. Its
+    /// final state becomes `wanted` for the other runs.
     pub(crate) async fn run(
         self,
         cluster: &TestCluster,
@@ -150,8 +151,8 @@ impl CrashScenario {
     async fn prepare(self, cluster: &TestCluster) -> anyhow::Result<Option<Session>> {
         match self {
             Self::Failover => {
-                // Shorten the time to detect a failure. A restarted agent has never heard the dead primary,
-                // so it waits for that whole time.
+                // Shorten the failure detection time. An agent that restarts after the primary's death never
+                // hears from the primary, and so waits the full detection time.
                 cluster.apply_settings(FAST_FAILOVER);
                 diverge(cluster).await?;
             }
@@ -187,7 +188,8 @@ impl CrashScenario {
         }
     }
 
-    /// Waits until the cluster reaches the reference state. Also returns whether the agent was killed.
+    /// Waits until the cluster stays in the state `wanted`. Returns that state and whether the agent was
+    /// killed. `end` says whether a kill is planned.
     async fn wait_for_state(
         self,
         cluster: &TestCluster,
@@ -201,8 +203,8 @@ impl CrashScenario {
             let (killed, restarted) = cluster.steps.killed();
             if matches!(self, Self::Rewind | Self::BlockedWrites) {
                 let (layout, address) = (&cluster.member("pg-0").layout, cluster.member("pg-0").address);
-                // PostgreSQL must not run on a half-rewound (dirty) directory. Check before and after
-                // connecting, because the agent may repair or replace the directory in between.
+                // PostgreSQL must not run on a half-rewound (dirty) directory. Call `is_dirty` before and
+                // after `listens`, because the agent may repair or replace the directory at any moment.
                 let started = is_dirty(layout) && listens(address) && is_dirty(layout);
                 anyhow::ensure!(!started, "a directory that is half rewound was started");
             }
@@ -271,8 +273,8 @@ async fn block_writes(cluster: &TestCluster) -> anyhow::Result<()> {
     until_record(cluster, "the failover", |record| is_leader(record, "pg-1")).await
 }
 
-/// Restarts the standby `pg-0` while the primary has a transaction with many savepoints. The standby then
-/// streams, but rejects connections as long as the returned session's transaction is open (P29).
+/// Restarts the standby `pg-0` while the primary has an open transaction with many savepoints. Returns that
+/// transaction's session. Until the transaction ends, the standby streams but rejects connections (P29).
 async fn make_standby_reject_connections(cluster: &TestCluster) -> anyhow::Result<Session> {
     cluster.apply_settings(FAST_FAILOVER);
     let open = open_many_savepoints(cluster, "pg-1").await?;
@@ -285,7 +287,7 @@ async fn make_standby_reject_connections(cluster: &TestCluster) -> anyhow::Resul
     Ok(open)
 }
 
-/// Checks the final state of the reference run, so that the other runs are never compared with wrong roles.
+/// Checks the roles in the reference run's final state, so that no run is compared with a wrong reference.
 fn has_expected_roles(state: &Value, leader: &str, standby: Option<&str>) -> bool {
     let standbys: Vec<&str> = standby.into_iter().collect();
     let acks = standbys.len();
@@ -320,8 +322,8 @@ fn is_leader(record: &Record, member: &str) -> bool {
     record.leader.as_ref().is_some_and(|it| it.name.0 == member)
 }
 
-/// Whether the member won an election with this step. An agent that is killed at this step must not lead the
-/// same epoch after its restart (P24).
+/// Whether this step is the Lease update that wins an election. If the agent is killed after this step, the
+/// restarted agent must not lead in the epoch that it won (P24).
 fn is_win(step: &str) -> bool {
     step.starts_with("api: update leases pg (") && step.contains(" epoch ")
 }
@@ -330,7 +332,8 @@ fn listens(address: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(address, ports::POSTGRES).into(), POLL_INTERVAL).is_ok()
 }
 
-/// Writes WAL until the server has removed the current segment, despite an absent member's slot.
+/// Writes WAL until the server has removed the segment that is current now, even if the replication slot of a
+/// stopped member needs that segment.
 pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::Result<()> {
     const FIRST: &str = "SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'";
     const NOW: &str = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 9)";
@@ -347,7 +350,7 @@ pub(crate) async fn remove_wal(cluster: &TestCluster, member: &str) -> anyhow::R
     Ok(())
 }
 
-/// Opens a transaction with more subtransactions than a snapshot holds.
+/// Opens a transaction with more subtransactions than the 64 that PostgreSQL caches per transaction.
 pub(crate) async fn open_many_savepoints(cluster: &TestCluster, member: &str) -> anyhow::Result<Session> {
     let session = Session::open(&cluster.member(member).layout, STATEMENT_TIMEOUT).await?;
     let mut script = "BEGIN; CREATE TEMPORARY TABLE many (i int)".to_owned();
@@ -358,8 +361,8 @@ pub(crate) async fn open_many_savepoints(cluster: &TestCluster, member: &str) ->
     Ok(session)
 }
 
-/// Makes the standby's next start begin at the leader's current position: the standby replays a new
-/// checkpoint and creates a restartpoint from it.
+/// Makes the standby replay a new checkpoint of the leader and create a restartpoint from it. After its next
+/// start, the standby then begins recovery at the leader's current WAL position.
 pub(crate) async fn advance_restartpoint(
     cluster: &TestCluster,
     leader: &str,
@@ -379,7 +382,7 @@ pub(crate) async fn advance_restartpoint(
     Ok(())
 }
 
-/// Makes the primary `pg-0` write WAL that no standby receives. Pauses its walsender and never resumes it.
+/// Makes the primary `pg-0` write WAL that no standby receives, by pausing its walsender for good.
 async fn diverge(cluster: &TestCluster) -> anyhow::Result<()> {
     let session = Session::open(&cluster.member("pg-0").layout, STATEMENT_TIMEOUT).await?;
     let rows = session.rows("find the walsender", "SELECT pid FROM pg_stat_replication", &[]).await?;

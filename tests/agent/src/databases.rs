@@ -1,8 +1,8 @@
-//! Tests that the leader creates the roles and databases that PostgresRoles and PostgresDatabases ask for and
-//! reports them in the status, and that they survive a failover.
+//! Tests the roles and databases that PostgresRoles and PostgresDatabases request. The leader must create
+//! them and report them in the status, and they must survive a failover.
 //!
-//! Fails if a leader never reads the operator's Secret that lists the wanted objects, if it does not report
-//! them, or if the next leader creates a role again.
+//! The operator lists the requested objects in a Secret. The test fails if a leader never reads that Secret,
+//! if a leader does not report the objects, or if the next leader creates a role again.
 
 use api::databases::{FORMAT, Mark, WantedDatabase, WantedObjects, WantedPassword, WantedRole};
 use api::names;
@@ -41,7 +41,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     let kept = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1", "otherPassword": true}]);
     until("the new leader's report", || reports(cluster, "pg-1", &kept)).await?;
 
-    // Ask for `app`, a role that exists but is not this PostgresRole's. It fails; the rest is still applied.
+    // Request the role `app`, which exists and does not belong to the requesting PostgresRole. This request
+    // fails, but the other requests are still applied.
     wanted.roles.push(role("other", "app"));
     request_objects(cluster, &wanted, "second");
     until("the refusal", || match reported(cluster, "pg-1")? {
@@ -71,7 +72,7 @@ fn role(uid: &str, name: &str) -> WantedRole {
     }
 }
 
-/// Writes the Secret, then its version into the settings, as the operator does.
+/// Writes `wanted` to the Secret, and then `version` to the settings ConfigMap, as the operator does.
 fn request_objects(cluster: &TestCluster, wanted: &WantedObjects, version: &str) {
     objects::put_databases_secret(&cluster.api, &serde_json::to_string(wanted).unwrap());
     let mut map = cluster.api.get("configmaps", &names::settings(CLUSTER)).unwrap();

@@ -1,8 +1,8 @@
-//! Tests that a cluster with full volumes stops holding elections although PostgreSQL keeps failing to start,
-//! and that it serves clients again as soon as there is space.
+//! Tests a cluster whose volumes are full. Elections must stop, although PostgreSQL keeps failing to start.
+//! The cluster must serve clients again as soon as there is space.
 //!
-//! The volume of each member is a small tmpfs. To be allowed to mount it, the test runs in a process with its
-//! own user namespace and mount namespace.
+//! The volume of each member is a small tmpfs. The test runs in its own user and mount namespaces, where it
+//! is allowed to mount file systems.
 
 use std::ffi::CStr;
 use std::process::{Command, ExitCode};
@@ -37,7 +37,7 @@ const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
 const NETWORK: u8 = 250;
 const NARROW_NETWORK: u8 = 249;
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// Elections count as over after this long without a new epoch. It is long enough for several failed starts.
+/// Elections count as over after this long without a new epoch. Several failed starts fit into this time.
 const QUIET_TIME: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
@@ -81,7 +81,7 @@ fn report_outcome(cluster: &TestCluster, outcome: anyhow::Result<()>) -> bool {
     false
 }
 
-/// A standby that has to be cloned again deletes its older copy if the new copy does not fit beside it.
+/// A standby has to be cloned again, and its volume cannot hold two copies. It must delete its old copy.
 async fn clone_without_room(cluster: &TestCluster) -> anyhow::Result<()> {
     let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
     mount("tmpfs", leader.layout.volume(), "tmpfs", MOUNT_FLAGS, WIDE)?;

@@ -1,9 +1,9 @@
 //! Tests that passwords from a Secret reach PostgreSQL's `hba` rules, even when the Secret changes or lacks a
-//! key. The member's log must not show them, and `pgdata/pg_hba.conf` has only the placeholder `$(key)`.
-//!
-//! Fails if PostgreSQL misses a changed Secret, if a missing key removes the `hba` lines in use or keeps a
-//! new member from becoming a standby, if a member reconfigures endlessly, or if a password is on the data
-//! volume.
+//! key. The file `pgdata/pg_hba.conf` must hold only the placeholder `$(key)`. The test fails if:
+//! - PostgreSQL misses a change of the Secret;
+//! - a missing key removes the `hba` lines that are in use, or keeps a new member from becoming a standby;
+//! - a member reconfigures its server endlessly;
+//! - a password is in a member's log or on its data volume.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     wait_for_password(cluster, "pg-0", "hunter-2").await?;
     anyhow::ensure!(query(cluster, "pg-0", loaded).await? != before, "PostgreSQL did not reload");
 
-    // While a key is missing, the old `hba` lines stay. A new member has none, but still becomes a standby.
+    // While a key is missing, the leader keeps its old `hba` lines. A new member has no old lines, but still
+    // becomes a standby.
     use_secret_key(cluster, "second-key");
     let missing = "the Secret pg-ldap has no key second-key";
     until("the missing key in the status", || reports_refusal(cluster, "pg-0", missing)).await?;
@@ -67,7 +68,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets `hba` lines, one of which takes its password from this key of the Secret. No login uses that line.
+/// Sets `hba` lines, one of which takes its LDAP password from `key` in `SECRET`. No login uses that line.
 fn use_secret_key(cluster: &TestCluster, key: &str) {
     let ldap = format!(
         "hostssl all nobody 127.0.0.0/8 ldap ldapserver=127.0.0.1 ldapbasedn=dc=x ldapbinddn=cn=x ldapbindpasswd=$({key})"
@@ -93,7 +94,7 @@ async fn query(cluster: &TestCluster, member: &str, sql: &'static str) -> anyhow
     Ok(session.value("look", sql, &[]).await?)
 }
 
-/// Waits until PostgreSQL reads this password.
+/// Waits until `pg_hba_file_rules` shows this password.
 async fn wait_for_password(cluster: &TestCluster, member: &str, password: &str) -> anyhow::Result<()> {
     const OPTION: &str = "SELECT coalesce(max(option), '') FROM pg_hba_file_rules, unnest(options) AS option
                            WHERE option LIKE 'ldapbindpasswd=%'";

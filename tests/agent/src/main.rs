@@ -1,11 +1,13 @@
-//! Crash tests of the agent: they kill it after each step whose effect is visible outside the process.
+//! Crash tests of the agent. They kill the agent after each of its *steps*. A step is an action whose effect
+//! is visible outside the process, such as writing a file.
 //!
-//! Each cluster has two members on loopback addresses, with real supervisors, agents and PostgreSQL, and an
-//! [`api_server`]. Each cluster runs every scenario once. The first cluster is the reference: no agent is
-//! killed, and it shows which steps a scenario has and in which state it ends. In the other clusters, the
-//! agent is killed after one step of each scenario, and its supervisor restarts it. These clusters must end
-//! in the same state as the reference, including the files, and must hold every acknowledged row exactly
-//! once.
+//! Each cluster has an [`api_server`] and two members on loopback addresses, with real supervisors, agents
+//! and PostgreSQL. Each cluster runs every scenario, such as a failover, once.
+//!
+//! The first cluster is the reference, in which no agent is killed. It shows the steps and the final state of
+//! each scenario. In the other clusters, an agent is killed after one step of each scenario, and its
+//! supervisor restarts it. These clusters must reach the reference's final state, including its files. They
+//! must also hold every acknowledged row exactly once.
 
 #![allow(
     clippy::unwrap_used,

@@ -21,7 +21,7 @@ pub struct LocalMember {
     root: PathBuf,
     directory: PathBuf,
     binaries: PathBuf,
-    /// Whether the agent reports each externally visible step to the test.
+    /// Whether the agent reports its steps (actions with an outside effect) to the test.
     watched: bool,
     supervisor: Mutex<Option<Child>>,
 }
@@ -64,7 +64,7 @@ impl LocalMember {
         let steps = self.watched.then(|| (under_test::SOCKET, steps::socket(&self.root)));
         let child = Command::new(std::env::current_exe().unwrap())
             .arg("supervise")
-            // `processes` finds all processes of the container by their working directory.
+            // `Self::processes` identifies the container's processes by this working directory.
             .current_dir(&self.directory)
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
@@ -156,7 +156,7 @@ impl LocalMember {
         sim::replay::replay(&text[..whole])
     }
 
-    /// The last log lines of supervisor and agent. With `whole`, the entire log including PostgreSQL's lines.
+    /// The supervisor's and the agent's last log lines. With `whole`, all lines, including PostgreSQL's.
     pub fn log(&self, whole: bool) -> String {
         let text = fs::read(self.directory.join("log")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -173,7 +173,7 @@ impl Drop for LocalMember {
     }
 }
 
-/// The token is the member's name, so that the API server can identify the caller.
+/// The bearer token is the member's name, so that the fake API server can identify the caller.
 fn kubeconfig(name: &str, api: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: c\n\

@@ -26,9 +26,9 @@ pub const READ_SLICE: &str = "pg-pgread-ipv4";
 /// The ConfigMap with the SQL that initializes the cluster.
 const INIT_SQL: &str = "init-sql";
 
-/// The timeout of the tests' waits, and the default for `TestSettings::detection`. It is long, because on a
-/// busy machine an agent may restart slowly, or a primary may hear no peer for a while. Neither should cause
-/// a failover.
+/// The timeout for waits in the tests, and the default for `TestSettings::detection`. On a busy machine, an
+/// agent may restart slowly, or a primary may not hear from its peers for a while. The timeout is long so
+/// that these delays do not cause a failover.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a new cluster's settings, certificates, passwords, pods, empty EndpointSlices and record.
@@ -108,7 +108,7 @@ pub fn put_app_secret(api: &FakeApiServer, password: &str) {
     put_secret(api, &names::app_secret(CLUSTER), &app);
 }
 
-/// Writes the Secret with the roles and databases that custom resources declare.
+/// Writes the Secret that lists the roles and databases requested by PostgresRoles and PostgresDatabases.
 pub fn put_databases_secret(api: &FakeApiServer, wanted: &str) {
     put_secret(api, &names::databases_secret(CLUSTER), &[(names::DATABASES_KEY, wanted)]);
 }
@@ -155,7 +155,7 @@ pub fn put_settings(
         .keys()
         .map(|name| (name.clone(), json!({"host": names::member_host(CLUSTER, NAMESPACE, name)})))
         .collect();
-    // Keep the servers small. Clients connect without TLS, which these tests are not about.
+    // Keep the servers small. Clients connect without TLS, because these tests do not cover client TLS.
     let postgres = json!({
         "parameters": {"shared_buffers": settings.buffers, "max_connections": "30", "max_worker_processes": "4",
             "min_wal_size": "32MB", "max_wal_size": "64MB", "wal_keep_size": "128MB",

@@ -1,7 +1,9 @@
 //! Tests that a password changed by SQL survives a failover, and that a new leader applies a changed Secret.
 //!
-//! Fails if a new leader applies an unchanged Secret again, if a Secret that changed while there was no
-//! leader is never applied, or if the status does not report a password that differs from its Secret.
+//! The test fails if:
+//! - a new leader applies an unchanged Secret again;
+//! - the Secret changes while there is no leader, and the change is never applied;
+//! - the status does not report that a password differs from its Secret.
 
 use std::time::Duration;
 
@@ -65,7 +67,7 @@ fn has_logged(cluster: &TestCluster, member: &str, text: &str) -> Result<(), Str
     }
 }
 
-/// The first `passwordsDiffer` in the status, or an error while the status does not name this leader.
+/// The first `passwordsDiffer` of any member in the status. Fails while the status does not name `leader`.
 fn passwords_differ(cluster: &TestCluster, leader: &str) -> Result<Option<String>, String> {
     let status = cluster.status_from(leader)?;
     let mut members = status["members"].as_array().into_iter().flatten();

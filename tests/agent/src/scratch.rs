@@ -1,7 +1,7 @@
 //! A temporary directory that is private to this process.
 //!
-//! The crate `tempfile` is avoided because it would enable features of other crates, and the agent that the
-//! benchmark measures would then differ from the released one.
+//! The crate `tempfile` is not used, because it would enable Cargo features in other dependencies. The
+//! benchmark would then measure an agent that differs from the released agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,10 +13,10 @@ use jiff::Timestamp;
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates a directory in `parent` whose name begins with `prefix`.
+    /// Creates a directory in `parent`. The new directory's name begins with `prefix`.
     pub fn new_in(parent: &Path, prefix: &str) -> std::io::Result<Self> {
         static MADE: AtomicU32 = AtomicU32::new(0);
-        // The PID alone is not unique: test runs in separate PID namespaces get the same one. Add the time.
+        // Add the time, because test runs in separate PID namespaces can have the same PID.
         let (process, time) = (std::process::id(), Timestamp::now().as_millisecond());
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let path = parent.join(format!("{prefix}{process}-{time}-{number}"));

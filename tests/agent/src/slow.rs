@@ -1,6 +1,7 @@
 //! Tests that operations on a large database or slow disk are not interrupted while they make progress.
 //!
-//! Each operation takes longer than the agent's timeout for a start or stop that makes no progress.
+//! The agent aborts a start or stop of PostgreSQL after a timeout without progress. Each operation here takes
+//! longer than that timeout.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use crate::objects::{DEFAULT_SETTINGS, TestSettings};
 use crate::suite;
 use crate::test_cluster::{TestCluster, has_roles};
 
-/// Selects the range of loopback addresses that this cluster uses.
+/// The cluster runs in the loopback network `127.1.<NETWORK>.0/24`.
 const NETWORK: u8 = 250;
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,7 +45,7 @@ pub(crate) async fn run(binaries: &Binaries, verbose: bool) -> bool {
     }
 }
 
-/// Changes a parameter that needs a restart, and waits until the standby has accepted it.
+/// Changes `shared_buffers`, which needs a restart, and waits until the standby's agent has saved the value.
 async fn change_buffers(cluster: &TestCluster, buffers: &str) -> anyhow::Result<()> {
     cluster.apply_settings(TestSettings { buffers, ..DEFAULT_SETTINGS });
     let accepted = cluster.member("pg-1").layout.volume().join("matriarch/kept/parameters.json");
@@ -63,8 +64,9 @@ async fn read_buffers(cluster: &TestCluster) -> anyhow::Result<String> {
     .await
 }
 
-/// A standby that starts with new parameters must stream even while an open transaction on the primary keeps
-/// it from accepting connections. Otherwise it would never learn that the transaction has ended (P29).
+/// An open transaction with many savepoints on the primary keeps a restarted standby from accepting
+/// connections. The standby must stream anyway, even if it started with new parameters. Otherwise it would
+/// never learn that the transaction has ended (P29).
 async fn follow_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let standby = cluster.member("pg-1");
     change_buffers(cluster, "20MB").await?;
@@ -90,12 +92,13 @@ async fn follow_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()>
 async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()> {
     let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
     change_buffers(cluster, "24MB").await?;
-    // Prevent restartpoints, so that there is much to replay.
+    // Pause the checkpointer to prevent restartpoints, so that the standby has a lot of WAL to replay.
     let checkpointer = until("a checkpointer", async || standby.process(": checkpointer")).await?;
     kill_process(Pid::from_raw(checkpointer).unwrap(), Signal::STOP)?;
     let session = Session::open(&leader.layout, STATEMENT_TIMEOUT).await?;
-    // A restarted standby accepts connections only after replaying up to the newest page that it had flushed.
-    // So write much WAL first, and then so many pages that the standby must flush some.
+    // A restarted standby accepts connections only after it has replayed up to its newest flushed page. To
+    // put that point late in the WAL, first write a lot of WAL. Then write so many pages that the standby
+    // must flush some of them.
     let write =
         "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000)) FROM generate_series(1, 80);
                  CREATE TABLE public.pages (x text);
@@ -111,9 +114,9 @@ async fn recover_with_new_parameters(cluster: &TestCluster) -> anyhow::Result<()
     .await?;
     standby.kill();
     standby.start();
-    // Without a throttle the whole replay takes a fraction of a second.
+    // Poll often, because an unthrottled replay takes only a fraction of a second.
     let startup = poll("a recovery", Duration::from_millis(2), async || standby.process(": startup")).await?;
-    // The rate is very low, because the standby may have replayed most of its WAL before the throttle begins.
+    // Allow only 100 KiB/s, because the standby may replay most of its WAL before the throttle begins.
     let throttle = Throttle::process(startup, 100 << 10);
     let early = tokio::time::timeout(SLOW_RECOVERY, read_buffers(cluster)).await;
     drop(throttle);

@@ -1,5 +1,5 @@
-//! Reads a cluster's state, so that crash tests can compare a cluster whose agent was killed with one whose
-//! agent was not. Addresses, identities and counters are left out, because they differ between clusters.
+//! Reads a cluster's state. The crash tests kill an agent, and then compare the state with that of an
+//! undisturbed cluster. Addresses, identities and counters are left out, since they vary by cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -124,7 +124,7 @@ fn status(cluster: &TestCluster, record: Option<&Record>) -> Value {
 
 async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: Option<&Record>) -> Value {
     if !member.runs() {
-        // The volume of a stopped member is checked by the next scenario.
+        // Skip a stopped member. A later scenario starts the member again and checks its volume.
         return "gone".into();
     }
     let (Some(promise), Some(record)) = (promise, record) else { return "no promise or no record".into() };
@@ -145,7 +145,7 @@ async fn member_state(member: &LocalMember, promise: Option<&Promise>, record: O
     })
 }
 
-/// The files on the volume. A step that was interrupted by killing the agent must leave no extra files.
+/// The files on the volume. An agent that is killed in the middle of an action must leave no extra files.
 fn files(layout: &Layout, record: &Record) -> Value {
     let names = |directory: &std::path::Path| -> Vec<String> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -164,14 +164,14 @@ fn files(layout: &Layout, record: &Record) -> Value {
         .filter(|id| u32::from_str_radix(id, 16).is_ok_and(|id| id > record.timeline.0))
         .collect();
     let text = |name: &str| std::fs::read_to_string(layout.data().join(name)).unwrap_or_default();
-    // Killing an agent during a switchover may leave a primary that has to be rewound or replaced. Its
-    // diverged data stays until the user deletes it, so it is ignored here.
+    // If an agent is killed during a switchover, the former primary may have to be rewound or cloned again.
+    // Its diverged data is then kept until the user deletes it, so ignore those directories.
     let mut volume = names(layout.volume());
     volume.retain(|name| name != "diverged" && !name.starts_with("pgdata.diverged"));
     json!({
         "volume": volume,
         "state": names(&layout.state_directory()),
-        // A leading dot marks an unfinished copy of diverged WAL. None may remain.
+        // A leading dot marks an unfinished copy of diverged WAL. No unfinished copy may remain.
         "kept aside, unfinished": names(&layout.diverged_wal()).into_iter().filter(|it| it.starts_with('.')).collect::<Vec<_>>(),
         "data": data,
         "histories above the timeline": planted,
@@ -240,8 +240,8 @@ fn without_identities(value: &Value, cluster: &TestCluster, promises: &BTreeMap<
     }
     text = text.replace(&cluster.root().display().to_string(), "<cluster>");
     let mut value: Value = serde_json::from_str(&text).unwrap();
-    // Ignore the slots and similar objects that exist for stopped members. An agent creates them only for
-    // peers that it has heard from since it started, so they may be missing until the peer returns.
+    // Ignore lines about stopped members, such as their replication slots. An agent creates a slot only for a
+    // peer that it has heard from since the agent started. So a stopped peer's slot may be missing.
     let gone: Vec<String> =
         cluster.members.iter().filter(|it| !it.runs()).map(|it| format!("<{}>", it.name)).collect();
     sort_lines(&mut value, &gone);

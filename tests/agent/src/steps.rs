@@ -43,17 +43,17 @@ struct StepLog {
 
 struct KillOrder {
     member: String,
-    /// If set, the agent is killed one extra time, at the first step whose name matches. The scenario begins
-    /// only after that kill.
+    /// If set, the agent is killed one extra time: after the first step whose name this function accepts.
+    /// Steps are recorded in `taken` only after that kill.
     prelude: Option<fn(&str) -> bool>,
     kill_after: Option<AgentStep>,
-    /// Set when the agent is killed at `kill_after`: how many times it had started by then.
+    /// How many times the agent had started when it was killed at `kill_after`. `None` before that kill.
     killed: Option<usize>,
     taken: Vec<AgentStep>,
 }
 
 impl Steps {
-    /// Listens to the agents of the cluster in `root`.
+    /// Listens to the agents of the cluster whose directory is `root`.
     pub fn listen(root: &Path, api: FakeApiServer) -> Self {
         let this = Self(Arc::default());
         let listener = UnixListener::bind(socket(root)).unwrap();
@@ -68,7 +68,7 @@ impl Steps {
     }
 
     /// Begins a scenario in which this member's agent is killed after the step `kill_after`. With a
-    /// `prelude`, the agent is first killed at a step that matches it, and steps count only from then on.
+    /// `prelude`, the agent is first killed after a step that `prelude` accepts. Only later steps count.
     pub fn order_kill(&self, member: &str, prelude: Option<fn(&str) -> bool>, kill_after: Option<AgentStep>) {
         let member = member.to_owned();
         let order = KillOrder { member, prelude, kill_after, killed: None, taken: Vec::new() };
@@ -85,7 +85,7 @@ impl Steps {
         self.0.lock().unwrap().order.as_ref().is_some_and(|order| order.prelude.is_none())
     }
 
-    /// Whether the agent was killed as ordered, and whether it has restarted since.
+    /// Whether the agent was killed at `kill_after`, and whether it has restarted since.
     pub fn killed(&self) -> (bool, bool) {
         let log = self.0.lock().unwrap();
         let Some(order) = &log.order else { return (false, false) };
@@ -138,14 +138,14 @@ impl Steps {
     }
 }
 
-/// The next complete line, or `None` when the agent is gone, even if it was killed in the middle of a line.
+/// The next complete line, or `None` when the agent has exited. A partial last line is discarded.
 fn whole_line(reader: &mut impl BufRead) -> Option<String> {
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
     line.strip_suffix('\n').map(str::to_owned)
 }
 
-/// The socket to which the agents of the cluster in `root` report their steps.
+/// The socket to which agents report their steps. `root` is the cluster's directory.
 pub fn socket(root: &Path) -> PathBuf {
     root.join("steps")
 }
@@ -176,7 +176,7 @@ fn step_name(
         "Supervisor" => format!("supervisor: {what}"),
         "Statement" => format!("sql: {what}"),
         "Signal" => format!("signal {what}"),
-        // Cut the program's message at its first number, because the amount of work varies.
+        // The step is a line of a program's output. Cut it at the first digit, because its numbers vary.
         "Program" if what.contains(" says ") => what
             .split(|letter: char| letter.is_ascii_digit())
             .next()
@@ -197,7 +197,7 @@ pub fn differences(old: &Value, new: &Value) -> String {
     differ.join(" ")
 }
 
-/// Masks timelines, segments and times in file names.
+/// Masks timelines, WAL segments and timestamps in file names: any word of 8 or more hex digits.
 fn without_numbers(text: &str) -> String {
     let mut out = String::new();
     let mut run = String::new();

@@ -1,7 +1,9 @@
 //! Tests that idle connections from unrelated pods do not fail probes, cause elections or block a rejoin.
 //!
-//! Fails if a listener at its connection limit stops accepting, drops a member's connection for an idle one,
-//! or makes new connections wait until another one closes.
+//! The test fails if a listener that has reached its connection limit:
+//! - stops accepting connections;
+//! - drops a member's connection to make room for an idle connection;
+//! - makes new connections wait until an existing connection closes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -20,13 +22,13 @@ use crate::test_cluster::TestCluster;
 const IDLE_CONNECTIONS: usize = 100;
 /// How many times the test probes each member before it restarts the standby.
 const PROBE_ROUNDS: usize = 60;
-/// The kubelet's period and timeout of a probe (K7).
+/// Both the period and the timeout of the kubelet's probes (K7).
 const SECOND: Duration = Duration::from_secs(1);
 /// A restarted member must follow the leader within this time, despite the idle connections.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
-    // Shorten the detection time, so that even a brief loss of contact would show as an election.
+    // Shorten the failure detection time, so that even a brief loss of contact would cause an election.
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.start_both().await?;
     let epoch_and_leader = || {

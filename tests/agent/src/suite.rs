@@ -1,6 +1,6 @@
 //! Runs the agent's crash tests and its other tests on local clusters, and prints the results. A crash test
 //! runs a scenario and kills the agent after one of its steps. A step is an action with an outside effect,
-//! such as writing a file.
+//! such as writing a file. The final state must equal that of the *reference run*, which kills no agent.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ struct Arguments {
     /// Kill after every step, instead of after `--points` evenly spread steps of each scenario.
     #[arg(long)]
     all: bool,
-    /// With `--all`: start at this step, so that the suite can run in parts.
+    /// With `--all`: start at the step with this number, so that the suite can run in parts.
     #[arg(long, default_value_t = 1)]
     from: usize,
-    /// With `--all`: stop at this step.
+    /// With `--all`: stop after the step with this number.
     #[arg(long)]
     to: Option<usize>,
-    /// How many steps of each scenario to pick as points at which the agent is killed.
+    /// The number of steps in each scenario after which the agent is killed.
     #[arg(long, default_value_t = 3)]
     points: usize,
     /// How many clusters run at once.
@@ -50,7 +50,7 @@ struct Arguments {
 enum Only {
     /// Slow operations, during which no agent is killed.
     Slow,
-    /// Clusters whose spec has a mistake, which an edit corrects before there is data.
+    /// A new cluster's spec has a mistake, which is corrected before the cluster has data.
     Corrections,
     /// A password is changed by SQL, and later in its Secret.
     Passwords,
@@ -58,9 +58,9 @@ enum Only {
     Databases,
     /// Idle connections from unrelated pods.
     Strangers,
-    /// The certificate authority is replaced while a member is away.
+    /// The certificate authority is replaced while a member is down.
     Authority,
-    /// Passwords of `pg_hba.conf` that are in a Secret.
+    /// Passwords in `pg_hba.conf` come from a Secret.
     HbaSecret,
 }
 
@@ -80,7 +80,7 @@ impl Default for ReferenceRuns {
 }
 
 impl ReferenceRuns {
-    /// Waits for this scenario's reference run. That run has a timeout, so none is needed here.
+    /// Waits for this scenario's reference run. This wait needs no timeout, because the run has its own.
     async fn of(&self, scenario: CrashScenario) -> Arc<ReferenceRun> {
         let mut reference = self.0[scenario as usize].subscribe();
         reference.wait_for(Option::is_some).await.unwrap().clone().unwrap()
@@ -167,8 +167,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
             run_with_kills(number, spread, &references, &binaries, verbose).await
         });
     };
-    // The first clusters in which agents are killed start together with the reference cluster. They begin
-    // each scenario only after the reference cluster has finished it.
+    // Each cluster kills its agent at a different step number. The clusters for the numbers in `first` start
+    // together with the reference cluster, but run each scenario only after the reference has finished it.
     let first = match arguments.step {
         Some(step) => step..=step,
         None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
@@ -205,8 +205,8 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
         "{passed} times killed, {missed} steps never came again, {:.1} s",
         start.elapsed().as_secs_f64()
     );
-    // Some steps, such as maintenance, depend on timing and may not recur after the reference run. No agent
-    // is killed then, so too many such misses fail the suite.
+    // Some steps, such as maintenance, depend on timing and may occur only in the reference run. A run that
+    // waits for such a step kills no agent and counts as `missed`. Too many misses fail the suite.
     if missed * 3 > passed {
         println!("too many steps never came");
         failed += 1;
@@ -261,8 +261,8 @@ fn replays(cluster: &TestCluster) -> bool {
 }
 
 /// Runs a cluster whose agent is killed once in each scenario, after step `number`. If `spread` is `Some(n)`,
-/// `number` counts among only `n` evenly spaced steps of the scenario. Returns how many scenarios succeeded,
-/// how many failed, and in how many the step never occurred.
+/// `n` evenly spaced steps are picked from the scenario, and `number` selects one of them. Returns how many
+/// scenarios succeeded, how many failed, and in how many the step never occurred.
 async fn run_with_kills(
     number: usize,
     spread: Option<usize>,

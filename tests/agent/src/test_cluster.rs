@@ -59,7 +59,7 @@ impl TestCluster {
         self.root.path()
     }
 
-    /// Prints the result of a test, and the members' logs after a failure. Returns whether it passed.
+    /// Prints a test's result and, after a failure, the members' logs. Returns whether the test passed.
     pub(crate) fn report(&self, test: &str, start: Instant, outcome: &anyhow::Result<()>) -> bool {
         match outcome {
             Ok(()) => println!("{test}: ok, {:.1} s", start.elapsed().as_secs_f64()),
@@ -147,7 +147,8 @@ pub(crate) fn postgres_binaries() -> Binaries {
     Binaries::at(&directory).expect("the programs of a server")
 }
 
-/// Whether the record has this leader and only this standby, with no promotion or other change pending.
+/// Whether the record names this leader and exactly this standby. No promotion or change of the electorate
+/// may be pending.
 pub(crate) fn has_roles(record: &Record, leader: &str, standby: Option<&str>) -> bool {
     let leads = record.leader.as_ref().is_some_and(|it| it.name.0 == leader);
     let [electorate] = record.electorates.as_slice() else { return false };

@@ -1,4 +1,5 @@
-//! Runs the real agent, but reports each externally visible step to the test, which may then have it killed.
+//! Runs the real agent, and reports each of its steps to the test. A step is an action with an outside
+//! effect, such as writing a file. The test's answer decides whether the agent continues or is killed.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -30,7 +31,7 @@ pub fn main() -> ExitCode {
                 steps::set_watcher(report_step);
             }
             telemetry::init().unwrap();
-            // Use a kubeconfig, because the test has no permission to create a service account's files.
+            // Use a kubeconfig, because the test lacks permission to create a service account's files.
             agent::run::run(*config, Origin::Infer)
         }
         mode => AgentCli { mode }.run(),
@@ -44,12 +45,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Programs that only read, and therefore are not steps.
+/// Programs that only read. Running one of them is not a step.
 const READ_ONLY_PROGRAMS: [&str; 3] = ["pg_controldata ", "pg_waldump ", "postgres "];
-/// A program's output (`<program> says …`) is a step only if it has one of these texts, which begin a phase.
+/// Messages with which `pg_rewind` begins a new phase of its work. A line of a program's output, reported as
+/// `<program> says …`, is a step only if it contains one of these messages.
 const PHASE_MESSAGES: [&str; 3] = ["need to copy", "creating backup label", "syncing target data directory"];
-/// The agent reports each SQL statement with a short description. These prefixes mark the read-only ones.
-/// Every other statement counts as a step.
+/// The agent reports each SQL statement by a short description. A description with one of these prefixes
+/// marks a read-only statement. Every other statement counts as a step.
 const READ_ONLY_STATEMENTS: [&str; 8] =
     ["count ", "find ", "list ", "look ", "name the probe", "observe ", "read ", "it is "];
 
@@ -62,7 +64,7 @@ fn report_step(kind: StepKind, what: &str) {
         }
         StepKind::Statement => begins(&READ_ONLY_STATEMENTS),
         StepKind::Supervisor => what == "heartbeat",
-        // Events are not steps: they are sent in the background, and nothing waits for them.
+        // Kubernetes Events are not steps: they are sent in the background, and nothing waits for them.
         StepKind::Api => what.ends_with(" events"),
         StepKind::File | StepKind::Signal => false,
     };

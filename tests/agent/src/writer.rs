@@ -17,7 +17,7 @@ use crate::objects::WRITE_SLICE;
 const WRITE_INTERVAL: Duration = Duration::from_millis(25);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Each attempt inserts a unique number and is never retried.
+/// The attempted and the acknowledged inserts. Each attempt inserts a unique number and is never retried.
 #[derive(Debug, Default)]
 struct WriteLog {
     tried: i64,
@@ -57,7 +57,7 @@ impl RowWriter {
                 let insert = async { client.execute("INSERT INTO public.t VALUES ($1)", &[&number]).await };
                 match tokio::time::timeout(TIMEOUT, insert).await {
                     Ok(Ok(_)) => drop(task_log.lock().unwrap().acknowledged.insert(number)),
-                    // After any error the outcome is unknown, and the session is not reused.
+                    // After an error or timeout, the row may or may not be committed. Reconnect.
                     _ => session = None,
                 }
             }
@@ -70,8 +70,8 @@ impl RowWriter {
         self.log.lock().unwrap().acknowledged.len()
     }
 
-    /// Checks that the table has every acknowledged row, only attempted rows, and no duplicates. With
-    /// `within`, the check is retried for that long, so that a standby can catch up.
+    /// Checks that the table holds every acknowledged row, no duplicates, and only rows that this client
+    /// tried to insert. With `within`, the check is retried for that long, so that a standby can catch up.
     pub(crate) async fn verify_rows(&self, layout: &Layout, within: Option<Duration>) -> anyhow::Result<()> {
         let expected = self.log.lock().unwrap().acknowledged.clone();
         let start = Instant::now();

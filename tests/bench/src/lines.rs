@@ -1,5 +1,5 @@
 //! A benchmark's results file, with one JSON line per repetition. Each line is flushed at once, so that an
-//! interrupted series can be resumed.
+//! interrupted benchmark can be resumed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -21,8 +21,8 @@ impl ResultsFile {
         Ok(Self(opened.with_context(|| format!("open {}", file.display()))?))
     }
 
-    /// Uses the file that is open as standard input. A benchmark that runs in another root file system cannot
-    /// open it by its path.
+    /// Uses the file that is open as standard input. This is for a benchmark that runs in an image's root
+    /// file system, where the results file has no path.
     pub(crate) fn from_stdin() -> Result<Self> {
         let own = std::io::stdin().as_fd().try_clone_to_owned().context("there is no standard input")?;
         Ok(Self(File::from(own)))

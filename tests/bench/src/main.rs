@@ -19,12 +19,12 @@ use clap::Parser;
 enum BenchCommand {
     /// Measures the operator with a growing number of clusters.
     Scale(scale::Arguments),
-    /// Measures how much an agent slows its server down.
+    /// Measures how much an agent slows down its PostgreSQL server.
     Overhead(overhead::Arguments),
 }
 
 fn main() -> ExitCode {
-    // The members under test start this same program as their supervisor and agent.
+    // The overhead benchmark runs this same binary as each member's supervisor and agent.
     if let Some("supervise" | "run") = std::env::args().nth(1).as_deref() {
         return agent_tests::under_test::main();
     }

@@ -2,16 +2,17 @@
 //! without agents.
 //!
 //! The two members start as they do in pods, with supervisors and agents, and a commit needs one standby. The
-//! servers without agents, called the *bare pair*, run on copies of the members' directories, with the same
-//! start command, configuration files, certificates and `synchronous_standby_names`. The benchmark checks
-//! that the effective settings are equal.
+//! servers without agents are called the *bare pair*. They run on copies of the members' directories, with
+//! the same start command, configuration files, certificates and `synchronous_standby_names`. The benchmark
+//! checks that both primaries have the same effective settings.
 //!
-//! pgbench (`simple-update`, prepared) alternates between the two primaries every two seconds, because the
-//! speed of a shared machine varies by more than an agent's overhead. The agents keep running during the bare
-//! pair's turns, so the comparison hides what an idle agent costs. Each repetition therefore ends by
-//! measuring the memory and CPU time of every idle agent and supervisor.
+//! The speed of a shared machine varies by more than an agent's overhead. So pgbench (`simple-update`,
+//! prepared statements) alternates between the two primaries every two seconds. The agents keep running while
+//! pgbench is on the bare pair, so the comparison does not show what an idle agent costs. Each repetition
+//! therefore ends by measuring the memory and CPU time of every idle agent and supervisor.
 //!
-//! Targets: at least 97 % of the bare pair's commits; at most 20 MiB and under 1 % of a core per agent.
+//! Targets: the members reach at least 97 % of the bare pair's commit rate. Each agent uses at most 20 MiB
+//! and less than 1 % of a core.
 
 mod bare;
 mod idle;
@@ -38,7 +39,7 @@ use repetition::{OverheadBench, OverheadResult};
 pub(crate) enum StorageKind {
     /// On the host's disk. Each commit waits for the disk.
     Disk,
-    /// In memory. Commits do not wait for a disk, so the agent's CPU use has its full effect.
+    /// In memory. Commits do not wait for a disk, so the agent's CPU use shows fully in the commit rate.
     Memory,
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Arguments {
     /// The numbers of concurrent clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32], value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: Vec<u32>,
-    /// The seconds of load on each primary for each number of clients, in slices of two seconds.
+    /// Seconds of load per primary and number of clients. The primaries take turns of two seconds.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(2..=3600))]
     seconds: u64,
     /// How long the idle agents are measured, in seconds.
@@ -119,6 +120,6 @@ async fn measure(arguments: &Arguments, lines: &mut ResultsFile) -> Result<()> {
 }
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for starting a pair and for slow statements. It is generous because it only has to catch a hang.
+/// The timeout for starting two servers and for slow statements. It is long, since it only detects hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

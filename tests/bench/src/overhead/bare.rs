@@ -29,9 +29,10 @@ pub(super) struct BarePair {
 }
 
 impl BarePair {
-    /// Copies the directories of the stopped members, starts servers on the copies and waits for the quorum.
+    /// Copies the volumes of the stopped members and starts servers on the copies. Then waits until the
+    /// standby is in the primary's synchronous quorum.
     ///
-    /// `upstream` is the standby's last `primary_conninfo`.
+    /// `upstream` is the `primary_conninfo` that the standby member had before it was stopped.
     pub(super) async fn start(
         root: &Path,
         pair: &AgentPair,
@@ -90,7 +91,7 @@ impl BarePair {
 }
 
 impl BareServer {
-    /// Starts a server with the copied configuration, overriding only its listen addresses and its upstream.
+    /// Starts a server with the copied configuration. Overrides only its addresses and `primary_conninfo`.
     fn start(
         own: &Path,
         layout: Layout,
@@ -126,13 +127,13 @@ impl Drop for BareServer {
     }
 }
 
-/// The copy's address: 127.1.1.1 becomes 127.1.2.1.
+/// The address of the bare server that runs on a member's copy: 127.1.1.1 becomes 127.1.2.1.
 fn copy_address(member: Ipv4Addr) -> Ipv4Addr {
     let [a, b, c, d] = member.octets();
     Ipv4Addr::new(a, b, c + 1, d)
 }
 
-/// Rewrites `conninfo` to point to the copy of the upstream server.
+/// Rewrites `conninfo` to point to the bare primary instead of the primary with an agent.
 fn copy_conninfo(conninfo: &str) -> String {
     conninfo.replace("hostaddr='127.1.1.", "hostaddr='127.1.2.")
 }

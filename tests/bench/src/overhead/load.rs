@@ -13,8 +13,8 @@ use tokio::process::Command;
 
 use crate::percentiles::percentile;
 
-/// pgbench alternates between two primaries, one with an agent and one without, in turns of this length.
-/// Short turns expose both to the same variations in the speed of a shared machine.
+/// pgbench alternates between two primaries, one with an agent and one without, in turns of this length. The
+/// speed of a shared machine varies, and short turns expose both primaries to the same variations.
 pub(super) const SLICE: Duration = Duration::from_secs(2);
 const THREADS: u32 = 2;
 
@@ -112,7 +112,7 @@ impl Pgbench {
     }
 }
 
-/// Parses the latency from a line of pgbench's log, whose third field has it in microseconds.
+/// Returns the latency in a line of pgbench's log, in milliseconds. The third field has it in microseconds.
 fn parse_latency(line: &str) -> Option<f64> {
     Some(line.split(' ').nth(2)?.parse::<f64>().ok()? / 1000.0)
 }

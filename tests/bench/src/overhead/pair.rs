@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{HANG_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT};
 
-/// Overrides the agent tests' parameters, to allow enough clients and to avoid frequent checkpoints.
+/// Replaces the agent tests' PostgreSQL parameters, to allow enough clients and avoid frequent checkpoints.
 const PARAMETERS: [(&str, &str); 7] = [
     ("shared_buffers", "256MB"),
     ("max_connections", "100"),
@@ -52,7 +52,7 @@ impl AgentPair {
         Ok(Self { members, api })
     }
 
-    /// Starts both members, and returns the leader once it has the other member in its quorum.
+    /// Starts both members. Returns the leader once the standby is in the leader's synchronous quorum.
     pub(super) async fn start(&self) -> Result<&LocalMember> {
         for member in &self.members {
             member.start();
@@ -85,7 +85,7 @@ impl AgentPair {
         self.members.iter().find(|it| it.name != primary).context("the primary is alone")
     }
 
-    /// Fails unless `leader` still leads with the standby in its quorum, as a valid measurement requires.
+    /// Fails unless `leader` still leads with the standby in its quorum. Otherwise a measurement is invalid.
     pub(super) async fn ensure_healthy(&self, leader: &LocalMember) -> Result<()> {
         let leads = self.leader().is_some_and(|it| it.name == leader.name);
         ensure!(
@@ -96,9 +96,9 @@ impl AgentPair {
         Ok(())
     }
 
-    /// Kills every process of both members, as a power cut would. The standby goes first: if it saw the
-    /// primary die, it would drop its upstream to hold an election. The benchmark copies the standby's data
-    /// directory next, and that copy must still name the upstream.
+    /// Kills every process of both members, as a power cut would. The standby is killed first. If it saw the
+    /// primary die, it would clear its replication settings to hold an election. The benchmark copies the
+    /// standby's data directory next, and the copy needs those settings.
     pub(super) fn kill(&self) {
         let leader = self.leader().map(|leader| leader.name.clone());
         let standbys = self.members.iter().filter(|member| Some(&member.name) != leader.as_ref());
@@ -135,8 +135,7 @@ fn override_settings(api: &FakeApiServer) -> Result<()> {
     let mut map = api.get("configmaps", &names::settings(CLUSTER)).context("there are no settings")?;
     let text = map["data"][names::SETTINGS_KEY].as_str().context("there are no settings")?;
     let mut settings: Value = serde_json::from_str(text).context("read the settings")?;
-    // Use the product's default timings, because the agents' overhead depends on how often they poll and
-    // send.
+    // Use the product's default timings. They set how often agents poll and send, and so affect overhead.
     settings["failover"] = json!({"detectionMs": 2000, "fenceMs": 3000, "shrinkAfterMs": 5000});
     settings["postgres"]["parameters"] =
         PARAMETERS.iter().map(|(name, value)| (*name, json!(value))).collect();

@@ -1,7 +1,7 @@
-//! One repetition of the benchmark of the agents' overhead.
+//! One repetition of the benchmark that measures the agents' overhead.
 //!
-//! It compares two pairs of primary and standby: one with agents, and a "bare" one without. It runs pgbench
-//! on the two primaries in turns, then measures the idle processes.
+//! A repetition compares two primary-standby pairs: a pair with agents, and a "bare" pair without agents. It
+//! runs pgbench on the two primaries in turns, then measures the idle agents and supervisors.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -81,8 +81,8 @@ pub(super) struct OverheadBench {
 }
 
 impl OverheadBench {
-    /// Starts two pairs of servers with the same data. It loads the data into the pair with agents, and kills
-    /// that pair to copy its directories for the bare pair.
+    /// Starts two pairs of servers with the same data. Loads the data into the pair with agents, kills that
+    /// pair, copies its directories for the bare pair, and then starts both pairs.
     pub(super) async fn prepare(
         binaries: &Binaries,
         settings: OverheadSettings,
@@ -122,7 +122,7 @@ impl OverheadBench {
         Ok(OverheadResult { at, settings, agents_first, agents, bare, idle })
     }
 
-    /// Runs pgbench on both primaries in the order A, B, B, A, and so on.
+    /// Runs pgbench on the two primaries, A and B, in the order A, B, B, A, A, B, and so on.
     async fn drive(&self, clients: u32, agents_first: bool) -> Result<(LoadResult, LoadResult)> {
         // Begin every run with a checkpoint, so that all runs have the same share of full-page writes.
         self.checkpoint_all().await?;
@@ -154,7 +154,8 @@ impl OverheadBench {
         self.checkpoint_all().await
     }
 
-    /// Checkpoints all four servers, standbys last, because a restartpoint needs a checkpoint of the primary.
+    /// Runs `CHECKPOINT` on all four servers. Standbys come last, because a standby creates its restartpoint
+    /// from a checkpoint of the primary.
     async fn checkpoint_all(&self) -> Result<()> {
         let standby = &self.pair.standby(&self.primary)?.layout;
         let primary = &self.pair.member(&self.primary)?.layout;

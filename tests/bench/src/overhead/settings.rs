@@ -49,8 +49,8 @@ pub(super) fn ensure_equal(one: &BTreeMap<String, String>, other: &BTreeMap<Stri
     Ok(())
 }
 
-/// Normalizes member names, incarnations and addresses, so that a value does not depend on which member of
-/// its cluster is the primary.
+/// Normalizes member names, incarnations and addresses in a setting's value. The result is the same whichever
+/// member is the primary.
 fn normalize(value: &str) -> String {
     let mut plain = value.replace("127.1.1.2", "127.1.1.1").replace("pg-1", "pg-0");
     let mut from = 0;
