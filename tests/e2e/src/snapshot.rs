@@ -1,4 +1,5 @@
-//! Reads all objects that name a cluster's primary (pods, record, EndpointSlices, status), and compares them.
+//! Reads all objects that identify a cluster's primary, and checks that they agree: the pods, the record, the
+//! EndpointSlices and the status.
 
 use std::fmt;
 
@@ -67,7 +68,7 @@ impl ClusterSnapshot {
         let read = services.and_then(|services| services.read.name.clone());
         let record = record_of(lease.as_ref())?;
         let members: Vec<MemberPod> = pods.items.iter().map(MemberPod::from).collect();
-        // With dual stack, only one IP family is compared here. The scenario `addresses` checks both.
+        // With dual stack, the snapshot covers only one IP family. The scenario `addresses` checks both.
         let is_v6 = members.iter().filter_map(|member| member.ip.as_ref()).any(|ip| ip.contains(':'));
         let family = if is_v6 { "IPv6" } else { "IPv4" };
         Ok(Self {
@@ -120,8 +121,8 @@ impl ClusterSnapshot {
         self.ensure_same_leader(before)
     }
 
-    /// Describes how the record, the label `role`, the Service `pgwrite` and the status disagree about who is
-    /// primary. Returns `None` if they all name the same running primary.
+    /// Returns `None` if the record, the label `role`, the Service `pgwrite` and the status all name the same
+    /// running primary. Otherwise describes the first mismatch.
     pub(crate) fn disagreement(&self) -> Option<String> {
         let Some(record) = &self.record else { return Some("there is no record".to_owned()) };
         let Some(leader) = &record.leader else { return Some("the record names no leader".to_owned()) };
@@ -157,8 +158,11 @@ impl ClusterSnapshot {
         None
     }
 
-    /// Describes why the cluster is not whole, or returns `None`. In a whole cluster all members are ready
-    /// and labeled, and all standbys are in the Service `pgread` and in the record's only electorate.
+    /// Describes why the cluster is not whole, or returns `None` if it is. A cluster is whole if:
+    /// - `disagreement` finds nothing;
+    /// - it has `instances` members, all ready and with the correct label `role`;
+    /// - the record has exactly one electorate;
+    /// - every standby is in that electorate and in the Service `pgread`.
     pub(crate) fn deficiency(&self, instances: usize) -> Option<String> {
         if let Some(text) = self.disagreement() {
             return Some(text);
@@ -179,8 +183,8 @@ impl ClusterSnapshot {
             return Some(format!("{} electorates in the record", record.electorates.len()));
         }
         let electors = record.electorates.iter().flat_map(|electorate| &electorate.members).count();
-        // `lease_millis` is set only in asynchronous mode. There no commit waits for standbys, so the
-        // electorate is empty.
+        // `lease_millis` is set only in asynchronous mode. In that mode commits do not wait for standbys, so
+        // the electorate is empty.
         let wanted = if record.lease_millis.is_some() { 0 } else { instances.saturating_sub(1) };
         if electors != wanted {
             return Some(format!("{electors} members in the electorate, wanted {wanted}"));

@@ -27,8 +27,8 @@ pub(crate) async fn sql_on(
     Ok(exec(world, &cluster.namespace, pod, &command).await?.trim().to_owned())
 }
 
-/// Connects from a member's pod with the application's Secret, `sslmode=verify-full` and these libpq options.
-/// Returns whether the server is a standby.
+/// Connects to PostgreSQL from the first member's pod. Uses the application's Secret, `sslmode=verify-full`
+/// and the libpq `options`. Returns whether the server that answers is a standby.
 pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, options: &str) -> Result<bool> {
     let app = world.api::<Secret>(&cluster.namespace).get(&api::names::app_secret(&cluster.name)).await?;
     let text =
@@ -40,8 +40,8 @@ pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, option
     Ok(exec(world, &cluster.namespace, &api::names::pod(&cluster.name, 0), &command).await?.trim() == "t")
 }
 
-/// Waits until a condition of the current generation has this status and a message that contains `words`.
-/// Prints the message.
+/// Waits until the condition `type_` has `status` and a message that contains `words`. The condition must
+/// refer to the cluster's current `metadata.generation`. Prints the message.
 pub(crate) async fn expect_condition(
     world: &E2eWorld,
     cluster: &Cluster,

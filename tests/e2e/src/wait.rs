@@ -1,4 +1,4 @@
-//! Polls a condition until a timeout. The error contains what was seen last.
+//! Repeats a check until it succeeds or times out. The timeout error describes what the last check saw.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A single check counts as failed after this time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The result of one check: `Ok(Ok(value))`, `Ok(Err(what was seen instead))`, or `Err` if the check failed.
+/// The result of one check: `Ok(Ok(value))` if the awaited state is reached, `Ok(Err(description))` if
+/// another state was seen, or `Err` if the check itself failed.
 pub(crate) type Check<T> = Result<std::result::Result<T, String>>;
 
 /// Repeats `check` until it yields a value, and fails after `timeout`.

@@ -22,8 +22,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::cluster::Cluster;
 use crate::faults::ActiveFaults;
 
-/// Timeout of one API call. It is long because calls are also proxied to the test client's pod, which may
-/// have to count many rows before it answers.
+/// Timeout of one API call. It is long because the API server also proxies requests to the test client's pod.
+/// That client may have to count many rows before it answers.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -37,7 +37,8 @@ pub(crate) struct E2eWorld {
     pub(crate) tree: PathBuf,
     /// Faults that must be ended before the next scenario.
     pub(crate) active_faults: RefCell<ActiveFaults>,
-    /// When a measured step exceeded its target time. The runner prints the members' logs of these periods.
+    /// The periods in which a step took longer than its target time. After the scenario, the test runner
+    /// prints the members' logs for these periods.
     pub(crate) slow_periods: RefCell<Vec<Range<Timestamp>>>,
     xtask: Option<PathBuf>,
     shared: RefCell<Option<Rc<Cluster>>>,
@@ -204,7 +205,7 @@ impl E2eWorld {
         Ok(name)
     }
 
-    /// Deletes a namespace, and its pods by force. Does not wait until the namespace is gone.
+    /// Deletes a namespace and force-deletes its pods. Does not wait until the namespace is gone.
     pub(crate) async fn remove_namespace(&self, name: &str) -> Result<()> {
         crate::cluster::delete_all(self, name).await?;
         let deleted =
@@ -230,8 +231,7 @@ impl E2eWorld {
         }
         let namespace = self.namespace("shared").await?;
         let cluster = Rc::new(Cluster::minimal(self, &namespace, &json!({})).await?);
-        // Store the cluster before its members are ready, so that the runner can remove it if the scenario
-        // fails.
+        // Store the cluster before it is ready, so that the test runner can remove it if the scenario fails.
         *self.shared.borrow_mut() = Some(cluster.clone());
         Ok(cluster)
     }
@@ -246,8 +246,8 @@ impl E2eWorld {
     }
 }
 
-/// Returns the microseconds since 1970. They are comparable with the clients' logs, because all nodes of the
-/// rig share one clock.
+/// Returns the current Unix time in microseconds. It can be compared with the times in the test clients'
+/// logs, because all nodes of the rig share one clock.
 pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)

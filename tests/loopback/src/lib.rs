@@ -1,8 +1,9 @@
 //! Reserves loopback ports for the servers that tests start.
 //!
-//! Binding to port 0 is unreliable: once that port is released, the kernel may assign it to an outgoing
-//! connection, and the server then cannot start or restart. This crate returns ports below the ephemeral
-//! range. Each stays reserved until the test process exits, even while its server is stopped.
+//! Binding to port 0 is unreliable, because it yields an ephemeral port. Once the port is released, the
+//! kernel may assign it to an outgoing connection. The server then cannot start or restart. So this crate
+//! returns ports below the ephemeral range. Each port stays reserved until the test process exits, even while
+//! its server is stopped.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -13,8 +14,9 @@ use std::sync::Mutex;
 /// Common services use lower ports, and Linux's ephemeral ports begin at 32768 (`ip_local_port_range`).
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// One abstract Unix socket per port reserves it against other test processes. Like ports, abstract names
-/// belong to a network namespace and are released when the process exits.
+/// A process reserves a port by binding an abstract Unix socket that is named after the port. Other test
+/// processes then skip that port. Like ports, abstract socket names belong to a network namespace and are
+/// released when the process exits.
 static RESERVATIONS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// Returns a free port of 127.0.0.1, reserved for this process until it exits.

@@ -9,7 +9,7 @@ use crate::state::ModelUpstream;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ModelAction {
-    /// Promise to acknowledge no WAL of an epoch below this one.
+    /// Promise never to acknowledge WAL from an epoch older than the given epoch.
     Seal(u8),
     /// Write this record by compare-and-swap.
     Swap(Arc<ModelRecord>, SwapKind),
@@ -25,7 +25,7 @@ pub enum ModelAction {
     StartStandby,
     /// Stream from this leader.
     Follow(ModelUpstream),
-    /// A `fast` stop is a clean shutdown.
+    /// Stop PostgreSQL. If `fast` is set, the shutdown is clean.
     Stop {
         fast: bool,
     },
@@ -49,7 +49,7 @@ pub enum SwapKind {
 }
 
 impl ModelAction {
-    /// Converts a real action. Returns `None` if it has no effect in the model.
+    /// Converts an action of `ha::decide`. Returns `None` if the action has no effect in the model.
     pub fn of(action: &Action) -> Option<Self> {
         Some(match action {
             Action::Swap(swap) => {
@@ -88,7 +88,7 @@ impl ModelAction {
             ServerAction::Reclone { from, .. } => Self::Reclone(ModelUpstream::of(from)?),
             ServerAction::SetNames { names } => Self::SetNames(Quorum::of(names)),
             ServerAction::OpenGate => Self::OpenGate,
-            // All members of the model start with a full copy of the data, and there are no slots or roles.
+            // Members start with a full copy of the data, and the model has no replication slots or roles.
             ServerAction::Initialise
             | ServerAction::WipeUnrecorded
             | ServerAction::Clone { .. }

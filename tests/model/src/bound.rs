@@ -1,12 +1,12 @@
-//! A bound limits the size of the modeled cluster and the number of faults. A search visits every state
-//! within those limits.
+//! A `Bound` limits the size of the modeled cluster and the number of faults. The model checker searches
+//! every state within those limits.
 
 use ha::{Rules, Settings, WhenShort};
 
 use crate::member_index::MemberIndex;
 
-/// Safety rules that the agent's driver, PostgreSQL and the API server follow, outside `ha::decide`. A test
-/// can switch one off, to show that the search then finds a violation.
+/// Safety rules that are enforced outside `ha::decide`: by the agent's driver, PostgreSQL or the API server.
+/// A test can switch a rule off, to show that the search then finds a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "a list of switches, one per rule, each named")]
 pub struct EnvironmentRules {
@@ -16,7 +16,8 @@ pub struct EnvironmentRules {
     pub seal_durable: bool,
     /// The API server refuses a write that is based on an outdated version of the record.
     pub compare_and_swap: bool,
-    /// The agent relies on a new `synchronous_standby_names` only once every PostgreSQL process uses it (P5).
+    /// The agent relies on a new value of `synchronous_standby_names` only after every PostgreSQL process has
+    /// started to use it (P5).
     pub names_surely_in_force: bool,
 }
 
@@ -38,17 +39,17 @@ pub struct Bound {
     pub name: &'static str,
     /// Two or three.
     pub members: usize,
-    /// The highest epoch. The first is 1.
+    /// The highest epoch that the search may reach. Epochs start at 1.
     pub epochs: u8,
     /// How many standbys must acknowledge a commit.
     pub acks: u8,
-    /// What a leader does with too few standbys.
+    /// What the leader does when it has fewer than `acks` standbys.
     pub when_short: WhenShort,
-    /// The maximum number of crashes of PostgreSQL, an agent or a pod, taken together.
+    /// The maximum total number of crashes, whether of PostgreSQL, an agent or a pod.
     pub crashes: u8,
     /// The maximum number of commits.
     pub writes: u8,
-    /// The maximum number of electorate changes, not counting those of elections.
+    /// The maximum number of electorate changes. Changes made by an election do not count.
     pub changes: u8,
     /// Whether the search is fast enough to run by default.
     pub affordable: bool,

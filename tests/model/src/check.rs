@@ -1,6 +1,7 @@
-//! Searches the states of the protocol's model with stateright, and checks the invariants in each. The search
-//! must also reach a few states after a failover, because a model that gets stuck early would satisfy the
-//! invariants trivially.
+//! Explores the protocol's model with the model checker stateright, and checks the invariants in every state.
+//!
+//! A model that gets stuck early would satisfy the invariants trivially. So the search must also reach
+//! certain states that occur only after a failover.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,12 +24,12 @@ pub struct SearchResult {
     pub depth: usize,
     /// The number of distinct inputs to the protocol's function `decide`.
     pub decisions: usize,
-    /// Whether the search was stopped early, in which case it proves nothing.
+    /// Whether the search was stopped early. Such a search proves nothing.
     pub cut: bool,
     pub took: Duration,
     /// The first broken invariant, and the steps that led there.
     pub broken: Option<(&'static str, Vec<String>)>,
-    /// The names of the `sometimes` properties that held in no state, although they should be reachable.
+    /// The names of the `Property::sometimes` goals that the search should have reached, but did not.
     pub unreached: Vec<&'static str>,
 }
 
@@ -73,7 +74,7 @@ fn describe(rule: Violation) -> &'static str {
     Violation::ALL.into_iter().find(|(known, _)| *known == rule).map_or("", |(_, text)| text)
 }
 
-/// All properties: the invariants, and the states that a correct protocol reaches.
+/// Returns all properties: the invariants, and the goal states that a correct protocol must be able to reach.
 pub fn properties() -> Vec<Property<ProtocolModel>> {
     let mut all = never![I1, I4, I5, I6, I8, I11, S1S8, S4, Capacity];
     all.extend([
@@ -109,7 +110,7 @@ fn serves_after_failover(state: &ModelState) -> bool {
     })
 }
 
-/// Collects every change of a member from one phase to another that occurs within the limits of `bound`.
+/// Searches all states within `bound`, and collects every transition between two `MemberPhase` values.
 pub fn transitions(bound: Bound) -> Transitions {
     let mut model = ProtocolModel::new(bound);
     let observer = Arc::new(TransitionObserver::default());
@@ -118,9 +119,10 @@ pub fn transitions(bound: Bound) -> Transitions {
     observer.seen()
 }
 
-/// Searches all states within `bound`, but stops when an invariant fails or after about `most` steps. The
-/// search is breadth first, which finds short paths to a violation. If `frugal` is set, it is depth first, so
-/// that millions of states fit in memory.
+/// Searches all states within `bound`. Stops early when an invariant fails, or after about `most` steps.
+///
+/// By default the search is breadth first, which finds short paths to a violation. With `frugal` the search
+/// is depth first, so that millions of states fit in memory.
 pub fn check(bound: Bound, most: Option<usize>, frugal: bool) -> SearchResult {
     let began = Instant::now();
     let model = ProtocolModel::new(bound);
@@ -145,7 +147,7 @@ fn await_result(
 ) -> SearchResult {
     let mut last_progress = began;
     for search in checker.handles() {
-        // Poll the thread instead of the checker, which never reports the end of a thread that panicked.
+        // Poll the thread, not `checker`: if the thread panics, `checker` never reports that it is done.
         while !search.is_finished() {
             std::thread::sleep(POLL_INTERVAL);
             if last_progress.elapsed() >= PROGRESS_INTERVAL {

@@ -1,5 +1,5 @@
-//! The command line of `matriarch-model`: searches all states of the protocol within a bound (limits on
-//! members, epochs, crashes and so on). It can also test mutations, each of which switches one rule off.
+//! The command line of `matriarch-model`, which searches all states of the protocol within a bound (limits on
+//! members, epochs, crashes and so on). It can also run mutations: searches with one rule switched off.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -9,15 +9,15 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use model::{Bound, ModelMutation, SearchResult, Transitions, check, transitions};
 
-/// Checks the protocol exhaustively within small bounds. By default, uses the bounds that are fast enough for
-/// tests.
+/// Checks the protocol exhaustively within small bounds. A bound is a named set of limits on members, epochs
+/// and crashes. By default, uses the bounds that are fast enough for tests.
 #[derive(Parser)]
 #[allow(clippy::struct_excessive_bools, reason = "a command line: one switch each")]
 struct Arguments {
     /// Checks only this bound, however large it is.
     #[arg(long)]
     bound: Option<String>,
-    /// Prints the bounds, and what is checked in every state.
+    /// Lists the bounds and the properties that a search checks.
     #[arg(long)]
     list: bool,
     /// Switches off each rule in turn, and checks that the search finds a violation where one is expected.
@@ -26,8 +26,8 @@ struct Arguments {
     /// Switches this rule off.
     #[arg(long, value_name = "RULE")]
     mutate: Option<String>,
-    /// Prints the members' phase transitions within the bound, in the form of the diagram in
-    /// `docs/protocol.md`.
+    /// Prints every transition between member phases that occurs within the bound. The output has the format
+    /// of the state diagram in `docs/protocol.md`.
     #[arg(long)]
     transitions: bool,
     /// Stops after about this many steps. An incomplete search proves nothing.
@@ -81,8 +81,8 @@ pub(crate) fn main() -> Result<ExitCode> {
     Ok(if proved { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Runs the searches on all cores and returns the results in order. Starts with the last search, because the
-/// largest ones come last. Each search has a single thread, which makes its counts reproducible.
+/// Runs the searches on all cores and returns the results in order. Starts at the end of `searches`, where
+/// the largest searches are. Each search uses one thread, so that its counts are reproducible.
 fn search_in_parallel<T: Send, R: Send>(searches: Vec<T>, search: impl Fn(&T) -> R + Sync) -> Vec<(T, R)> {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let threads = cores.min(searches.len());

@@ -1,5 +1,5 @@
-//! Computes the actions that a member may take in a state. Results are cached: `ha::decide` is a pure
-//! function, and most states differ only in facts that the member does not know.
+//! Computes the actions that a member may take in a state. `ha::decide` is a pure function, so its results
+//! are cached. Cache hits are common, because most states differ only in facts that the member does not know.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -97,8 +97,8 @@ impl Decider {
         })
     }
 
-    /// Every action that `decide` may return for this member now, over all combinations of current, outdated
-    /// and lost announcements of its peers.
+    /// Returns every action that `decide` may choose for the member `who` in `state`. From each peer, `who`
+    /// may have heard the current announcement, an outdated one, or nothing. All combinations are tried.
     pub fn acts(&self, state: &ModelState, who: MemberIndex, members: usize) -> Vec<ModelAction> {
         let own = self.own_state(state, who);
         if own.seen == ServerView::Starting {

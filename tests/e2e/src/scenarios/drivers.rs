@@ -1,5 +1,5 @@
-//! Every PostgreSQL client library (driver) connects from an application's pod, using only the Secret
-//! `<cluster>-app`.
+//! Tests that each PostgreSQL client library can connect from an application's pod, using only the Secret
+//! `<cluster>-app`. In this file, "driver" means such a library.
 
 mod pools;
 mod programs;
@@ -38,8 +38,8 @@ const DRIVERS: [(&str, bool); 12] = [
     ("sqlx", true),
 ];
 
-/// Fails if a driver rejects a parameter of the Secret's URI, or the server's certificate does not cover the
-/// Secret's host.
+/// Fails if a driver rejects a parameter of the URI in the Secret, or if the server's certificate is not
+/// valid for the host name in the Secret.
 pub(crate) async fn connect(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -61,7 +61,7 @@ pub(crate) async fn connect(world: &E2eWorld) -> Result<()> {
     pod.delete().await
 }
 
-/// Outcomes by driver and way.
+/// Maps a driver and one of `WAYS` to "ok" or an error message.
 type Outcomes<'a> = BTreeMap<(&'a str, &'a str), &'a str>;
 
 /// Parses the result lines of `run.sh`, and skips any other output of the programs.

@@ -1,8 +1,10 @@
-//! Tests the elector, a sidecar that elects one of an application's pods as the leader. The application asks
-//! its sidecar every 100 ms who leads.
+//! Tests the elector, a sidecar that elects one of an application's pods as the leader. In each pod, the test
+//! application asks the sidecar every 100 ms for the leader's name.
 //!
-//! Fails if a leader that cannot renew its lease keeps leading past `DEADLINE` (which allows two leaders), if
-//! a deleted leader does not release its lease, or if the electors ignore the watch events of the lease.
+//! Fails if:
+//! - a leader cannot renew its lease but still leads after `DEADLINE`, which could result in two leaders;
+//! - a leader does not release its lease when its pod is deleted;
+//! - the electors ignore watch events for the lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,14 +27,15 @@ use crate::world::{E2eWorld, kib_to_mib, now};
 const TTL: Duration = Duration::from_secs(10);
 /// A leader must stop claiming to lead after this time without a renewal.
 const DEADLINE: Duration = Duration::from_secs(8);
-/// Target time until there is a new leader after the old one released its lease, as in a rolling update.
+/// Target time to elect a new leader after the old leader releases its lease, as in a rolling update.
 const RELEASE_TARGET: Duration = Duration::from_secs(1);
 /// Target time until there is a new leader after the TTL has expired.
 const EXPIRY_TARGET: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const API_OUTAGE: Duration = Duration::from_secs(60);
 
-/// Deletes the leader, kills it, cuts it off, stops the API server and restarts all pods.
+/// Causes these faults in turn: deletes the leader's pod, kills the leader's elector, cuts the leader's node
+/// off the network, stops the API server, and restarts all pods.
 pub(crate) async fn sidecar(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("elector").await?;
     apply_example(world, &namespace).await?;
@@ -187,7 +190,7 @@ async fn apply_example(world: &E2eWorld, namespace: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until three pods name the same leader. It must be one of them, and not the pod named in `gone`.
+/// Waits until three pods agree on a leader. The leader must be one of these pods, and must not be `gone`.
 async fn wait_for_leader(log: &ElectorLog, gone: Option<&str>) -> Result<String> {
     wait::until("three pods name one leader", TIMEOUT, async || {
         let pods = log.running_pod_names().await?;
@@ -198,7 +201,7 @@ async fn wait_for_leader(log: &ElectorLog, gone: Option<&str>) -> Result<String>
     .await
 }
 
-/// Returns the leader if the last answers of all these pods name the same one.
+/// Returns the leader that all `pods` named in their latest answers, or `None` if they do not agree.
 fn common_leader(log: &ElectorLog, pods: &[String]) -> Option<String> {
     let mut names = pods.iter().map(|pod| log.last_answer(pod).map(|answer| answer.name));
     let first = names.next()??;

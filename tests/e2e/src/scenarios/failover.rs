@@ -1,7 +1,10 @@
 //! The primary fails in different ways; afterwards the cluster must recover by itself.
 //!
-//! Fails if a primary acknowledges with an empty `synchronous_standby_names`, a lagging standby is promoted,
-//! the old primary stays in the Service `pgwrite`, or a standby needs help to rejoin.
+//! A scenario fails if:
+//! - a primary acknowledges commits while `synchronous_standby_names` is empty;
+//! - a lagging standby is promoted;
+//! - the old primary stays in the Service `pgwrite`;
+//! - a standby needs manual help to rejoin.
 
 use std::time::{Duration, Instant};
 
@@ -16,15 +19,15 @@ use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// How long the scenario waits for a change that must not happen.
+/// How long the scenario watches for a failover that must not happen.
 const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
 impl Fault {
     /// The longest gap in acknowledged writes that this fault should cause.
     fn target(self) -> Duration {
         match self {
-            // These gaps are longer: the standbys wait for a silent primary before they elect, and a frozen
-            // postmaster has 3 s (`failover.fence`) to resume.
+            // A freeze causes a longer gap than a crash. The standbys wait for a silent primary before they
+            // start an election, and a frozen postmaster is given 3 s (`failover.fence`) to resume.
             Self::AgentFrozen | Self::PostmasterFrozen | Self::PodFrozen => Duration::from_secs(6),
             _ if self.affects_whole_node() => Duration::from_secs(6),
             _ => Duration::from_secs(3),
@@ -59,12 +62,14 @@ pub(crate) async fn run_fault_on(
     client.finish(world, cluster).await
 }
 
-/// Kills the container of the current primary three times in a row, without waiting for the previous victim
-/// to recover. Then kills the last victim twice more, each time as soon as it is ready (K8).
+/// Kills the current primary's container three times, without waiting for a killed member to recover. Then
+/// kills the container of the last of these members twice more, each time as soon as it is ready.
 ///
-/// The kubelet delays these two restarts by 10 s and 20 s, and further exits would soon raise that to
-/// minutes. So the container must restart only when the scenario kills it. Fails if the supervisor exits when
-/// PostgreSQL does, a liveness probe kills a member in recovery, or a member needs a new pod to rejoin.
+/// The kubelet delays the last two restarts by 10 s and 20 s. Further restarts would soon take minutes, so a
+/// container must never restart unless the scenario kills it (K8). Fails if:
+/// - the supervisor exits when PostgreSQL exits;
+/// - a liveness probe kills a member in recovery;
+/// - a member needs a new pod to rejoin.
 pub(crate) async fn kill_container_repeatedly(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -120,10 +125,11 @@ async fn wait_for_restarts(
     Ok(member)
 }
 
-/// Freezes the primary's postmaster (SIGSTOP) for a second, which must change nothing, and then for good.
+/// Freezes the primary's postmaster (SIGSTOP) twice. The first freeze lasts one second and must not cause a
+/// failover. The second freeze lasts until a failover has happened.
 ///
-/// Fails if the agent judges health by its open SQL session, which still works while the postmaster is
-/// frozen, or if it treats a short pause as a failure.
+/// An open SQL session still works while the postmaster is frozen. So this scenario fails if the agent checks
+/// PostgreSQL's health only through its open session.
 pub(crate) async fn postmaster_frozen(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -138,14 +144,14 @@ pub(crate) async fn postmaster_frozen(world: &E2eWorld) -> Result<()> {
     run_fault_on(world, &cluster, Fault::PostmasterFrozen, 3).await
 }
 
-/// Cuts off the node of the primary in one of several ways.
+/// Cuts the primary's node off the network. `fault` selects which traffic is dropped.
 pub(crate) async fn cut_off(world: &E2eWorld, fault: Fault) -> Result<()> {
     let cluster = world.shared().await?;
     Box::pin(cut_off_with_session(world, &cluster, fault)).await
 }
 
 /// Cuts off the primary from the other nodes, but not from the API server. `shrinkAfter` is long, because
-/// otherwise the primary could rightly remove the standbys from the electorate and continue alone.
+/// otherwise the primary could legitimately remove the standbys from the electorate and continue alone.
 pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("peers").await?;
     let change = json!({"spec": {"failover": {"shrinkAfter": "5m"}}});
@@ -154,10 +160,11 @@ pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Cuts off the primary while a client on its node keeps a connection to it.
+/// Cuts off the primary's node while a client on that node stays connected to the primary.
 ///
-/// Fails if the primary keeps acknowledging alone, or shrinks its electorate without writing the record. Also
-/// fails if standbys consider it healthy because it still reaches them or the API server.
+/// Fails if the isolated primary still acknowledges commits, or shrinks its electorate without writing the
+/// record. Also fails if the standbys consider the primary healthy just because its packets still reach them
+/// or the API server.
 async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let primary = before.leader_pod()?.clone();
@@ -178,10 +185,10 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     let after = judge::wait_for_one_primary(world, cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(leader_change(&before, &after));
     ensure!(after.leader() != Some(&primary.name), "the cut-off member leads again: {after}");
-    // Count the writes from the cut until now, because a former primary must not acknowledge anything after
-    // its return either.
+    // The counted period includes the time after the network was repaired, because the former primary must
+    // not acknowledge writes then either.
     let alone = inside.between(world, cut, now()).await?;
-    // The session must have attempted writes, or the next check would prove nothing.
+    // The client `inside` must have attempted writes, or the next check would prove nothing.
     ensure!(
         !alone.is_empty() && alone.iter().all(|log| log.error + log.unknown > 0),
         "the session on the cut-off node attempted nothing: {}",
@@ -194,9 +201,10 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     Ok(())
 }
 
-/// Waits until a later epoch is open for writes, so that the caller cannot mistake writes from before the
-/// fault took effect for recovery. Prints how long the wait took. Any further gap in writes is due to the
-/// Service's routing or the clients.
+/// Waits until a later epoch than in `before` is open for writes, and prints how long that took. Without this
+/// wait, the caller could mistake the old primary's last writes for a recovery.
+///
+/// If writes still fail after this wait, the cause is the Service's routing or the clients.
 pub(crate) async fn wait_for_next_epoch(
     world: &E2eWorld,
     cluster: &Cluster,
@@ -228,7 +236,7 @@ pub(crate) fn leader_change(before: &ClusterSnapshot, after: &ClusterSnapshot) -
     format!("{} (epoch {}) → {} (epoch {})", name(before), epoch(before), name(after), epoch(after))
 }
 
-/// Makes `wanted` the primary by freezing the other standbys during a switchover.
+/// Makes `wanted` the primary: freezes the other standbys, then deletes the current primary's pod.
 pub(crate) async fn make_leader(
     world: &E2eWorld,
     cluster: &Cluster,

@@ -1,4 +1,5 @@
-//! Mistakes that prevent the first primary: each is reported in a condition, and one edit corrects it.
+//! Tests mistakes in the spec that keep a new cluster from starting its first primary. A condition must
+//! report each mistake, and a single edit of the spec must correct it.
 
 use anyhow::{Context, Result};
 use api::conditions::types;
@@ -8,8 +9,8 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::world::E2eWorld;
 
-/// The cluster's name, the mistake in its spec, the condition that reports the mistake, words of that
-/// condition's message, and the correction.
+/// The fields are: cluster name, faulty spec, type of the condition that reports the mistake, words that the
+/// condition's message must contain, and the patch that corrects the spec.
 type Case = (&'static str, Value, &'static str, &'static [&'static str], Value);
 
 fn cases() -> Vec<Case> {
@@ -49,16 +50,16 @@ fn cases() -> Vec<Case> {
             "sql",
             init(json!({"sql": [{"configMap": {"name": "not-there", "key": "a"}}]})),
             types::READY,
-            // The operator needs the right to read ConfigMaps for this message.
+            // The operator can produce this message only if it has permission to read ConfigMaps.
             &["there is no ConfigMap not-there", "spec.bootstrap.init.sql"],
             init(json!({"sql": null})),
         ),
     ]
 }
 
-/// Creates the clusters of all cases at once, plus a correct one whose database is called `postgres`.
+/// Creates one cluster per case, all at once. Also creates a valid cluster with the database name `postgres`.
 ///
-/// Fails if an error appears only in a pod's log, or a correction is refused or not applied by the members.
+/// Fails if an error appears only in a pod's log, or if a correction is refused or never takes effect.
 pub(crate) async fn corrected(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("corrections").await?;
     let made = async |name: &str, spec: &Value| {

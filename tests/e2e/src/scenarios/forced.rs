@@ -1,7 +1,10 @@
-//! A user forces a promotion with `allowDataLoss` after too many nodes were lost for an election.
+//! So many nodes are lost that no election is possible, and a user forces a promotion with `allowDataLoss`.
 //!
-//! Fails if an election counts unreachable members, the request does not reach the members or is granted
-//! twice, the status forgets the loss, or the former primary needs manual help to rejoin.
+//! Fails if:
+//! - an election counts unreachable members towards its quorum;
+//! - the user's request does not reach the members, or causes two promotions;
+//! - the status stops reporting the data loss;
+//! - the former primary needs manual help to rejoin.
 
 use std::time::Duration;
 
@@ -24,19 +27,19 @@ use crate::world::{E2eWorld, now};
 
 /// How long the scenario checks that no leader is elected. This is enough time for several elections.
 const LEADERLESS_DURATION: Duration = Duration::from_secs(15);
-/// The longest time between the user's request and the promotion. If the active operator was on a lost node,
-/// its Lease has to expire first.
+/// Timeout from the user's request to the promotion. The operator passes the request to the members. If the
+/// active operator pod was on a lost node, its Lease must expire before the other operator pod takes over.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the two lost nodes to start again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(360);
 
-/// Cuts the power of the nodes of the primary and of one standby, and promotes the last member by force.
+/// Powers off the primary's node and one standby's node, then promotes the surviving member by force.
 pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
-    // Remove the cluster that other scenarios share, because its members would lose the same nodes.
+    // Remove the cluster that other scenarios share, because its members run on the same nodes.
     world.discard_shared().await?;
     let namespace = world.namespace("forced").await?;
-    // `shrinkAfter` is long, so that the lost standby stays in the electorate. Otherwise the last member
-    // could elect itself.
+    // `shrinkAfter` is long, so that the primary cannot remove the lost standby from the electorate.
+    // Otherwise the surviving member would be a quorum on its own, and could win a normal election.
     let change = json!({"spec": {"durability": {"acks": 1}, "failover": {"shrinkAfter": "5m"}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -89,14 +92,14 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
     faults::end_all(world).await?;
     let after = judge::wait_for_one_primary(world, &cluster, &later, 3, RECOVERY_TIMEOUT).await?;
     world.say(format!("with the others back: {}", leader_change(&forced, &after)));
-    // A request that is granted twice would report another epoch.
+    // If the request had caused a second promotion, the reported data loss would name a later epoch.
     ensure!(
         is_same_loss(&after, &reported),
         "the reported loss changed: {:?} instead of {reported:?}",
         data_loss(&after)
     );
 
-    // The record and the status must keep the loss after another change of leader.
+    // The record and the status must still report the data loss after another change of leader.
     cluster.delete_pod(world, &after.leader_pod()?.name, None).await?;
     wait_for_next_epoch(world, &cluster, &after).await?;
     let last = judge::wait_for_one_primary(world, &cluster, &later, 3, HEAL_TIMEOUT).await?;
@@ -116,9 +119,10 @@ pub(crate) async fn promotion(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Returns the standby that survives, and the standby that is lost with the primary. The surviving node needs
-/// an operator to pass the request to the members. The two operators run on two of the three nodes, and each
-/// node has one member, so at least one shares a node with a standby.
+/// Returns the standby that will survive, and the standby that will be lost together with the primary.
+///
+/// The survivor's node must run an operator pod, which passes the promotion request to the members. Such a
+/// standby always exists: each of the three nodes has one member, and two nodes have an operator pod.
 async fn choose_survivor(world: &E2eWorld, seen: &ClusterSnapshot) -> Result<(MemberPod, MemberPod)> {
     let operators = ListParams::default().labels("app.kubernetes.io/name=matriarch-operator");
     let pods = Api::<Pod>::all(world.client.clone()).list(&operators).await?.items;
@@ -139,14 +143,14 @@ async fn start_client_beside(world: &E2eWorld, cluster: &Cluster, member: &Membe
         .await
 }
 
-/// Returns the loss of a forced promotion, if both the status and the record report it.
+/// Returns the data loss caused by a forced promotion, if both the status and the record report it.
 fn data_loss(seen: &ClusterSnapshot) -> Option<LastDataLoss> {
     let recorded = seen.record.as_ref()?.data_loss.as_ref()?;
     let reported = seen.status()?.last_data_loss.clone()?;
     (u64::try_from(reported.epoch).ok() == Some(recorded.epoch.0)).then_some(reported)
 }
 
-/// Whether `seen` still reports this loss. `knownBytes` may change when the former primary returns.
+/// Whether `seen` still reports this loss. Ignores `knownBytes`, which a returning former primary may change.
 fn is_same_loss(seen: &ClusterSnapshot, reported: &LastDataLoss) -> bool {
     data_loss(seen).is_some_and(|now| LastDataLoss { known_bytes: reported.known_bytes, ..now } == *reported)
 }

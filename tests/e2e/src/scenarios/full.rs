@@ -1,7 +1,7 @@
 //! The primary's volume fills up, while the standbys still have space.
 //!
-//! The primary's volume is replaced by a small file system that holds both data and WAL. A table that cannot
-//! grow only causes an error for the client, but WAL that cannot grow stops PostgreSQL.
+//! The primary gets a small file system that holds both data and WAL. If a table cannot grow, the client only
+//! gets an error. If the WAL cannot grow, PostgreSQL stops.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const FREE_MIB: u32 = 64;
 const NEXT_SEGMENT: [&str; 5] =
     ["psql", "--username=postgres", "--no-psqlrc", "--command", "select pg_switch_wal()"];
 
-/// Gives a standby a small disk, makes it the primary, and fills the disk.
+/// Gives a standby a small disk, makes that standby the primary, and fills the disk.
 pub(crate) async fn volume_full(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("full").await?;
     let cluster = Cluster::minimal(world, &namespace, &json!({})).await?;

@@ -1,6 +1,6 @@
-//! Manifests that are refused at admission, each with the message that its author sees.
+//! Tests that the API server refuses invalid manifests, and checks the error message that the user sees.
 //!
-//! Fails if the CRD lacks a rule, or a message does not name the field.
+//! Fails if the CRD lacks a validation rule, or if a message does not name the invalid field.
 
 use anyhow::{Context, Result, ensure};
 use kube::api::{Patch, PatchParams, PostParams, ValidationDirective};
@@ -12,7 +12,7 @@ use crate::world::E2eWorld;
 /// A merge patch, and words that the refusal must contain.
 type Case = (Value, &'static [&'static str]);
 
-/// Returns patches that make the smallest spec invalid at creation.
+/// Returns spec patches that each make a new, minimal cluster invalid.
 fn bad_specs() -> Vec<Case> {
     vec![
         (json!({"storage": null}), &["spec.storage", "Required"]),
@@ -126,8 +126,8 @@ pub(crate) async fn refused(world: &E2eWorld) -> Result<()> {
     for (change, pieces) in at_creation() {
         let mut manifest = minimal.clone();
         merge(&mut manifest, &change);
-        // Validate strictly like kubectl, so that unknown fields are errors. `PostParams` has no such option,
-        // so use server-side apply.
+        // Validate strictly like kubectl, so that unknown fields are errors. `PostParams` has no option for
+        // strict validation, so use server-side apply instead of `create`.
         let name = manifest["metadata"]["name"].as_str().unwrap_or("bad").to_owned();
         let strict = PatchParams {
             dry_run: true,

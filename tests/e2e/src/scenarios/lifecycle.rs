@@ -19,8 +19,8 @@ use crate::steps::expect_condition;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// This scenario fails if the primary is removed without a switchover, a removed member's claim is deleted,
-/// or an electorate names a member that does not stream.
+/// Scales a cluster up and down. Fails if the primary is removed without a switchover, or if a removed
+/// member's volume claim is deleted. Also fails if an electorate contains a member that is not streaming.
 pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Stops a cluster under load while its third member leads, then starts it with one member and with three.
+/// Scales a cluster to 0 members while clients write and `pg-2` leads. Then scales it to 1, and then to 3.
 pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result<()> {
     let namespace = world.namespace("stop").await?;
     let change =
@@ -107,8 +107,8 @@ async fn scale(world: &E2eWorld, cluster: &Cluster, client: &ClientPod, instance
     Ok(())
 }
 
-/// Waits until `status.members` reports every member of `status.electorates` as streaming. The leading agent
-/// writes the first field and the operator the second, so they change at different times.
+/// Waits until `status.members` reports every member of `status.electorates` as streaming. The two fields
+/// change at different times: the leader's agent writes `members`, and the operator writes `electorates`.
 async fn wait_until_all_stream(world: &E2eWorld, cluster: &Cluster, standbys: usize) -> Result<()> {
     wait::until("everybody in status.electorates streams", HEAL_TIMEOUT, async || {
         let seen = cluster.snapshot(world).await?;
@@ -150,15 +150,15 @@ fn priority(pod: &str, value: &Value) -> Value {
     json!({"spec": {"failover": {"priorities": {pod: value}}}})
 }
 
-/// Deletes the pod of a single-member cluster, gracefully and then by force. Checks at every change that each
-/// endpoint of `pgwrite` has the address and UID of a running pod (K3).
+/// Deletes the pod of a single-member cluster, first gracefully and then by force. At every moment, each
+/// endpoint of the Service `pgwrite` must have the address and UID of a running pod (K3). So the scenario
+/// fails if a leader stops and leaves its address in the EndpointSlice.
 ///
 /// A pod that was deleted by force is an exception: its object is gone at once, but its processes may run for
-/// seconds. The address stays in `pgwrite` until the old agent, the new agent or the operator removes it.
+/// seconds. Its address stays in `pgwrite` until the old agent, the new agent or the operator removes it.
 ///
-/// This scenario fails if a stopping leader leaves its address in the EndpointSlice. The operator's own
-/// cleanup of the slice is tested in `tests/operator`, because here the member is back before the operator
-/// acts.
+/// Here the member is back before the operator cleans up the EndpointSlice. That cleanup is therefore tested
+/// in `tests/operator`.
 pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("single").await?;
     let change = json!({"spec": {"instances": 1}});
@@ -204,8 +204,8 @@ pub(crate) async fn single(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Checks that `kubectl diff` finds no drift, which GitOps tools rely on, and that `kubectl rollout restart`
-/// replaces every member.
+/// Checks that `kubectl diff` finds no drift after an apply, because GitOps tools rely on that. Also checks
+/// that `kubectl rollout restart` replaces every member's pod.
 pub(crate) async fn use_kubectl(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("kubectl").await?;
     let kubectl = async |words: &[&str]| world.rig(&[&["kubectl", "-n", &namespace], words].concat()).await;

@@ -1,4 +1,4 @@
-//! Moves a database of PostgreSQL 15 into a cluster of 17 with the commands of `docs/migrate.md`.
+//! Moves a database from PostgreSQL 15 into a PostgreSQL 17 cluster, using the commands in `docs/migrate.md`.
 
 use std::time::Duration;
 
@@ -13,23 +13,25 @@ use crate::steps::restricted_pod_spec;
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// The scenario runs this page's `sh` blocks in order. They read the connection strings of the two servers
-/// from the environment variables `OLD` and `NEW`.
+/// The scenario runs this page's `sh` blocks in order. The blocks read the connection strings of the old and
+/// the new server from the environment variables `OLD` and `NEW`.
 const PAGE: &str = include_str!("../../../../docs/migrate.md");
 const SOURCE: &str = include_str!("../../../../crates/postgres/tests/servers/migration/source.sql");
 const POD: &str = "migrate";
 /// Timeout for a dump of some megabytes and two restores.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Creates the locale of the old server, which the test images lack.
+/// Creates the locale that the old server uses, because the test images do not include it.
 const CREATE_LOCALE: &str = "localedef --no-archive -f UTF-8 -i en_US /locales/en_US.utf8";
 const RUN_OLD_SERVER: &str =
     "initdb --username=postgres --locale=en_US.utf8 --auth=trust /data/old > /data/log
 exec postgres -D /data/old -c listen_addresses=127.0.0.1 -c unix_socket_directories=/data";
 const LOAD_SOURCE: &str = "until pg_isready --quiet --host=127.0.0.1; do sleep 0.2; done
 PGOPTIONS='-c client_min_messages=error' psql -Xqv ON_ERROR_STOP=1 -f /source/source.sql \"$OLD\" > /dev/null";
-/// Compares the dumps of both servers. Ignores comments (they contain the server version), psql commands
-/// (they contain a random key), and the table name that PostgreSQL 15 writes before a view's column.
+/// Compares the dumps of the old and the new server. Ignores:
+/// - comments, which contain the server version;
+/// - psql meta-commands, which contain a random key;
+/// - the table name that PostgreSQL 15 writes before a column name in a view definition.
 const COMPARE_DUMPS: &str =
     "dump() { pg_dump --create --no-tablespaces \"$1 dbname=shop\" | grep -v -e '^--' -e '^\\\\'; }
 content() { dump \"$1\" | sed 's/(articles[.]state/(state/'; }
@@ -58,7 +60,7 @@ pub(crate) async fn from_15(world: &E2eWorld) -> Result<()> {
     .await?;
     let parameters = LogParams { container: Some("client".to_owned()), ..LogParams::default() };
     let log = pods.logs(POD, &parameters).await.context("read what the commands printed")?;
-    // Any warning of a command would add a line to the log.
+    // The only expected line comes from `COMPARE_DUMPS`. A warning from any command would add another line.
     ensure!(
         code == 0 && log.lines().count() == 1 && log.contains("lines are equal"),
         "exit code {code}: {log}"
@@ -86,11 +88,11 @@ fn cluster_changes() -> Value {
     }})
 }
 
-/// Returns a pod with the old server and the client.
+/// Returns a pod with two containers: the old server, and a client that runs the migration.
 fn pod(cluster: &Cluster) -> Value {
     let page = PAGE.split("\n```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("\n```")?.0));
     let page: Vec<_> = page.collect();
-    // Discard the standard output of the page's commands, so that only their errors reach the log.
+    // Discard the standard output of the commands from `PAGE`, so that only their errors reach the log.
     let script = format!("{LOAD_SOURCE}\n{{\n{}\n}} > /dev/null\n{COMPARE_DUMPS}", page.join("\n"));
     let locale = json!([{"name": "LOCPATH", "value": "/locales"}]);
     let secret = names::superuser_secret(&cluster.name);

@@ -1,4 +1,4 @@
-//! Other kinds of clusters: all examples, two members, asynchronous mode, other major versions.
+//! Tests non-default clusters: all examples, two members, asynchronous mode, other major versions.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// `maxLag` of the asynchronous example, in bytes.
+/// `maxLag` in `examples/asynchronous.yaml`, in bytes.
 const MAX_LAG: i64 = 16 << 20;
 
 /// Fails if the schema rejects an example, or a Service name in the spec is ignored.
@@ -27,7 +27,7 @@ pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<Result<_>>()?;
     files.sort();
-    // Skip directories and the example of roles and databases, which other scenarios cover.
+    // Skip directories. Also skip the example with roles and databases, because other scenarios test it.
     files.retain(|file| Path::new(file).extension().is_some_and(|extension| extension == "yaml"));
     files.retain(|file| file != databases::EXAMPLE);
     ensure!(files.len() >= 5, "only {files:?}");
@@ -51,8 +51,8 @@ pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
     Ok(())
 }
 
-/// Fails if the primary waits for its only standby for ever, or a standby takes over after it was removed
-/// from the electorate.
+/// Tests a cluster with a single standby. Fails if the primary waits forever for the lost standby, or if the
+/// standby becomes leader after it was removed from the electorate.
 pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("two").await?;
     let cluster = Cluster::from_example(world, &namespace, "two-instances.yaml", &json!({})).await?;
@@ -74,9 +74,12 @@ pub(crate) async fn two_instances(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if the primary stops when its lease expires although all peers confirm it as leader, if a failover
-/// happens before the lease expires, or if lost commits are not reported. Also fails if a switchover loses
-/// data or waits for an electorate: asynchronous mode has none.
+/// Tests asynchronous mode, in which the leader holds a time-limited lease. Fails if:
+/// - the primary stops when its lease expires, even though all peers confirm it as leader;
+/// - a failover happens before the lease expires;
+/// - lost commits are not reported;
+/// - a switchover loses data;
+/// - a switchover waits for members of the electorate, which is empty in this mode.
 pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("async").await?;
     let cluster = Cluster::from_example(world, &namespace, "asynchronous.yaml", &json!({})).await?;
@@ -134,8 +137,9 @@ async fn change_pod_template(world: &E2eWorld, cluster: &Cluster) -> Result<()> 
     client.finish(world, cluster).await
 }
 
-/// Runs as a user without a passwd entry, as some platforms do. Fails if a file on the volume is readable
-/// only by one fixed UID, or if initdb, psql or a clone runs without the generated passwd file (P26).
+/// Runs a cluster under a UID that has no entry in `/etc/passwd`, as some platforms do. Fails if a file on
+/// the volume is readable only by one fixed UID. Also fails if initdb, psql or a clone runs without the
+/// passwd file that Matriarch generates for such a UID (P26).
 pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("user").await?;
     let user = 1_000_650_000;
@@ -153,9 +157,11 @@ pub(crate) async fn arbitrary_user(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if the agent uses a setting that only some major versions have, runs a tool of another major
-/// version, or rewinds before the new primary's first checkpoint. Until that checkpoint, `pg_rewind` of
-/// PostgreSQL 15 wrongly finds nothing to do (P22).
+/// Causes failovers on the oldest and the newest supported major version. Fails if the agent:
+/// - uses a setting that only some major versions have;
+/// - runs a PostgreSQL tool of the wrong major version;
+/// - runs `pg_rewind` before the new primary's first checkpoint. Until that checkpoint, `pg_rewind` of
+///   PostgreSQL 15 wrongly finds nothing to do (P22).
 pub(crate) async fn majors(world: &E2eWorld) -> Result<()> {
     for major in [15, 19] {
         let namespace = world.namespace(&format!("pg{major}")).await?;

@@ -1,4 +1,4 @@
-//! Whole namespaces: one is deleted with its cluster, and one gets 40 clusters at once.
+//! Tests deleting a namespace that contains a cluster, and creating 40 clusters at once in one namespace.
 
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, report_duration};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// Deletes a namespace that contains a cluster, in two rounds. In the first, the operator watches all
-/// namespaces. In the second, it watches only that one, so its Role is deleted with the namespace.
+/// Deletes a namespace that contains a cluster, in two rounds. In the first round, the operator watches all
+/// namespaces. In the second, it watches only the namespace under test. The operator's Role is then in that
+/// namespace, and is deleted with it.
 pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     form_and_delete(world, &world.namespace("deleted").await?).await?;
     let (release, namespace) = (HelmRelease::read(world).await?, world.namespace("deleted").await?);
@@ -25,8 +26,8 @@ pub(crate) async fn delete_with_cluster(world: &E2eWorld) -> Result<()> {
     outcome
 }
 
-/// Installs a second Helm release of the operator as a dry run. Helm refuses it if names of cluster-wide
-/// objects collide.
+/// Installs a second Helm release of the operator as a dry run. Helm fails if the two releases use the same
+/// name for a cluster-scoped object.
 async fn install_second(world: &E2eWorld) -> Result<()> {
     let chart = world.tree.join("charts/matriarch-operator").display().to_string();
     let values = "--set=matriarch-crds.enabled=false,watchNamespaces={default}";
@@ -48,7 +49,8 @@ async fn form_and_delete(world: &E2eWorld, namespace: &str) -> Result<()> {
     report_duration(world, "namespace deleted", took, Duration::from_secs(60), HEAL_TIMEOUT)
 }
 
-/// Creates 40 clusters, and times how soon all have the conditions `Ready` and `SpecValid`, true or not.
+/// Creates 40 clusters, and measures how long it takes until all have the conditions `Ready` and `SpecValid`.
+/// The status of these conditions does not matter.
 pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     const CLUSTERS: usize = 40;
     let namespace = world.namespace("many").await?;

@@ -29,8 +29,10 @@ use crate::world::{E2eWorld, now};
 /// How long the scenario waits for a change that must not happen.
 const OBSERVATION_TIME: Duration = Duration::from_secs(6);
 
-/// Fails if the operator does not watch some kind of object, if an EndpointSlice stays missing until a
-/// failover, or if a CA or password is replaced while members still use it.
+/// Deletes a cluster's objects one by one, and waits for each to be recreated. Fails if:
+/// - the operator does not watch one of these kinds of objects;
+/// - an EndpointSlice stays missing until the next failover;
+/// - a CA or password is replaced while members still use it.
 pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -54,11 +56,11 @@ pub(crate) async fn come_back(world: &E2eWorld) -> Result<()> {
     after.ensure_same_leader(&before)?;
 
     // A long gap in the client's writes is expected: the recreated write Service has a new address, and
-    // Kubernetes' DNS server caches the old one for 30 s.
+    // Kubernetes' DNS server caches the old address for 30 s.
     client.report_gap(world, "gap while all of them were deleted", since, Duration::from_secs(32)).await?;
     client.finish(world, &cluster).await?;
 
-    // Deleting this Secret loses the password, so new clients must log in with the newly generated one.
+    // The recreated Secret has a newly generated password. The next client must be able to log in with it.
     delete_and_wait::<Secret>(world, &cluster, &names::app_secret(name)).await?;
     let client = start_bystander(world, &cluster, &after).await?;
 
@@ -91,7 +93,7 @@ pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     wait_for_next_epoch(world, &cluster, &before).await?;
     client.wait_until_resumed(world, now()).await?;
     client.report_gap(world, "gap of a failover while paused", since, Duration::from_secs(3)).await?;
-    // Give the operator time to recreate the object, which it must not do.
+    // The operator must not recreate the PodDisruptionBudget. Wait long enough to notice if it does.
     tokio::time::sleep(OBSERVATION_TIME).await;
     ensure!(budgets.get_opt(&budget).await?.is_none(), "a paused cluster's {budget} came back");
     cluster.patch(world, &json!({"spec": {"paused": false}})).await?;

@@ -1,5 +1,5 @@
-//! Checks that members eventually free the WAL that they kept for a removed member, and the dead rows that
-//! they kept for queries on standbys.
+//! Checks that members eventually free two kinds of data: WAL that was kept for a removed member, and dead
+//! rows that were kept for queries on standbys.
 
 use anyhow::{Result, ensure};
 use api::names;
@@ -14,15 +14,15 @@ use crate::world::E2eWorld;
 
 /// The number of rows that are written while the removed member is away.
 const ROWS: &str = "100000";
-/// Switches WAL segments often enough that the next checkpoints remove the oldest ones.
+/// Switches WAL segments many times, so that the next checkpoints remove the oldest segments.
 const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
     perform pg_logical_emit_message(false, '', ''), pg_switch_wal(); end loop; end $$";
 
-/// Removes a member, and adds it again after the leader has removed the WAL that it needs. The member must be
-/// cloned, and must not be ready before it has the new rows.
+/// Removes a member, lets the leader delete the WAL that this member needs, and adds the member again. The
+/// member must be cloned, and must not become ready before it has the new rows.
 ///
-/// Catches a readiness probe that only checks that PostgreSQL answers, and a standby that keeps asking for
-/// removed WAL.
+/// Fails if the readiness probe only checks that PostgreSQL answers, or a standby keeps requesting deleted
+/// WAL.
 pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});
@@ -53,8 +53,8 @@ pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     world.remove_namespace(&namespace).await
 }
 
-/// Fails if a former leader's slots keep an old `xmin`, which `hot_standby_feedback` then sends to the new
-/// leader, so that VACUUM cannot remove dead rows there.
+/// Fails if the replication slots of a former leader keep an old `xmin`. `hot_standby_feedback` would send
+/// that `xmin` to the new leader, and VACUUM could not remove dead rows there.
 pub(crate) async fn vacuum_after_switchover(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("vacuum").await?;
     let change = json!({"spec": {"postgres": {"parameters": {"hot_standby_feedback": "on"}}}});

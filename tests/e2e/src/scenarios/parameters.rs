@@ -1,5 +1,5 @@
-//! Tests that parameters change by a reload if possible, and otherwise by restarts in an order that never
-//! leaves a standby with a lower `max_connections` than the primary.
+//! Tests that a changed parameter is applied by a reload if possible, and otherwise by restarts. The members
+//! must restart in such an order that no standby ever has a lower `max_connections` than the primary.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,8 @@ pub(crate) async fn changed(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Waits until all members have this `max_connections`. Fails if meanwhile a standby had a lower value than
-/// the primary, which would pause the standby's replay (P19).
+/// Waits until `max_connections` is `value` on all members. Fails if a standby has a lower setting than the
+/// primary at any time, because that would pause the standby's WAL replay (P19).
 async fn watch_restart_order(world: &E2eWorld, cluster: &Cluster, value: &str) -> Result<String> {
     let mut steps: Vec<String> = Vec::new();
     let mut violations: Vec<String> = Vec::new();
@@ -58,7 +58,7 @@ async fn watch_restart_order(world: &E2eWorld, cluster: &Cluster, value: &str) -
             let seen = cluster.snapshot(world).await?;
             let mut values: BTreeMap<String, u32> = BTreeMap::new();
             for member in &seen.members {
-                // A member that restarts has no value.
+                // Skip a member that is restarting, because it cannot answer.
                 let Ok(text) = show_parameter(world, cluster, &member.name, "max_connections").await else {
                     continue;
                 };

@@ -1,7 +1,7 @@
 //! An idle cluster uses little memory, and writes nothing to the API server except Lease renewals.
 //!
-//! Fails if an unchanged status or EndpointSlice is rewritten, the operator reconciles in a loop on its own
-//! writes, or an agent uses too much memory.
+//! Fails if an unchanged status or EndpointSlice is rewritten, or if the operator's own writes keep
+//! triggering new reconciles. Also fails if an agent or the operator uses too much memory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::world::{E2eWorld, kib_to_mib, rig_directory, show};
 
 /// Matches the service accounts of the namespace in which the rig installs the operator.
 const OPERATOR_USER_PREFIX: &str = "system:serviceaccount:matriarch:";
-/// After this time without a write a cluster is at rest.
+/// A cluster counts as idle once nothing but Leases has been written for this long.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 const MINUTE: Duration = Duration::from_secs(60);
 /// The leader renews the cluster's Lease every 10 s. This limit per minute allows one extra renewal.
@@ -35,7 +35,7 @@ pub(crate) async fn at_rest(world: &E2eWorld) -> Result<()> {
     let members = format!("system:serviceaccount:{}:", cluster.namespace);
     let audit_log = rig_directory()?.join("state/log/audit.log");
     let users = [members.as_str(), OPERATOR_USER_PREFIX];
-    // Wait until the writes from creating the cluster have ended.
+    // Wait until the initial writes for the new cluster are over.
     wait::until("five seconds without a write but renewals", FORM_TIMEOUT, async || {
         let now = Timestamp::now();
         let mut others = requests(&audit_log, now.checked_sub(QUIET_TIME)?, now, &users)?;
@@ -115,7 +115,7 @@ fn requests(
         let field = |pointer: &str| event.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let Ok(at) = field("/stageTimestamp").parse::<Timestamp>() else { continue };
         let user = field("/user/username");
-        // The log has two entries for a watch: one for its start, one for its end.
+        // The log has two entries for a watch, one at its start and one at its end. Count only the end.
         let over = field("/stage") != "ResponseStarted";
         if over && at >= from && at <= to && users.iter().any(|known| user.starts_with(known)) {
             let request = AuditedRequest {
@@ -134,7 +134,7 @@ fn resident_memory(program: &str, namespace: Option<&str>) -> Result<BTreeMap<St
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir("/proc").context("read /proc")? {
         let process = entry.context("read /proc")?.path();
-        // Processes that end meanwhile are left out.
+        // Skip a process that has exited since `/proc` was listed.
         let Ok(command) = std::fs::read(process.join("cmdline")) else { continue };
         let name = command.split(|byte| *byte == 0).next().unwrap_or_default();
         if Path::new(&*String::from_utf8_lossy(name)).file_name().is_none_or(|name| name != program) {

@@ -1,8 +1,10 @@
 //! The Lease with the record is deleted: writes continue, and the record is restored.
 //!
-//! These scenarios fail if the restored record lacks a member, the record is initialised anew instead of
-//! restored, or the primary steps down. They also fail if members reject a Lease that a user has created from
-//! the output of the agent's `record` command.
+//! These scenarios fail if:
+//! - the restored record lacks a member;
+//! - a new, initial record is created instead of a restored one;
+//! - the primary steps down;
+//! - the members reject a Lease that a user created from the output of `matriarch-agent record`.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +26,10 @@ use crate::world::{E2eWorld, now};
 /// How long the record stays deleted while the operator is down. The members notice the loss within this
 /// time, but must not restore the record themselves.
 const DELETED_DURATION: Duration = Duration::from_secs(8);
-/// Writes must not be affected, so a longer pause in the client's writes is an error.
+/// Deleting the record must not affect writes, so a longer pause than this in the client's writes fails.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
-/// The operator restores the record from the versions of it that the members keep.
+/// Each member keeps a copy of the record, and the operator restores the record from these copies.
 pub(crate) async fn deleted(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -37,7 +39,7 @@ pub(crate) async fn deleted(world: &E2eWorld) -> Result<()> {
     ensure_undisturbed(world, &cluster, client, &before, since).await
 }
 
-/// While the operator is down, a user restores the record as the manual describes.
+/// While the operator is down, a user restores the record as `docs/failover.md` describes.
 pub(crate) async fn restored_by_hand(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

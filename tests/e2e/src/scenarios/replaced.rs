@@ -1,7 +1,7 @@
 //! A member whose node is gone for good is cloned again on another node (K14).
 //!
-//! Fails if the volume claim pins the pod to the lost node forever, or is deleted while the node may
-//! still return.
+//! Fails if the member's volume claim pins its pod to the lost node forever. Also fails if the claim is
+//! deleted while the node may still return.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -17,8 +17,8 @@ use crate::scenarios::failover::start_bystander;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// Powers off a standby's node and checks that its claim is kept. Then deletes the Node and checks that the
-/// member moves to another node.
+/// Powers off a standby's node and checks that the standby's volume claim is kept. Then deletes the Node
+/// object and checks that the standby moves to another node.
 pub(crate) async fn node_gone(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

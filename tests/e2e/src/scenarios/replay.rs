@@ -1,4 +1,5 @@
-//! Replays the decision logs of a real cluster's agents, and expects the same decisions.
+//! Agents can log the inputs and results of their protocol decisions. This scenario replays the logs of a
+//! real cluster in the simulator, and expects the same decisions.
 //!
 //! Fails if an agent's state depends on input that it does not log, or serialization changes a logged input.
 

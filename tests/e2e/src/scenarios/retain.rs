@@ -1,4 +1,4 @@
-//! A cluster that is deleted with `Retain` and created again is the same database (K15).
+//! A cluster that is deleted with `deletionPolicy: Retain` and created again keeps its database (K15).
 
 use std::time::Duration;
 
@@ -14,12 +14,14 @@ use crate::scenarios::failover::make_leader;
 use crate::snapshot::ClusterSnapshot;
 use crate::{judge, world::E2eWorld};
 
-/// This scenario fails if the Lease or a retained Secret has an owner reference, initdb runs although the
-/// claims hold data, or the first member is assumed to have the newest data.
+/// This scenario fails if:
+/// - the Lease or a retained Secret has an owner reference, and is therefore deleted with the cluster;
+/// - initdb runs although the volume claims hold data;
+/// - the recreated cluster assumes that `pg-0` has the newest data.
 pub(crate) async fn adopted(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("retain").await?;
-    // Let the third member lead, so that the first one need not have the newest data. A failover priority
-    // makes the third the likely successor, and `make_leader` checks that it really leads.
+    // Make `pg-2` the leader, so that `pg-0` does not necessarily have the newest data. The failover priority
+    // makes `pg-2` the likely next leader, and `make_leader` checks that it really leads.
     let third = names::pod("pg", 2);
     let change = json!({"spec": {"failover": {"priorities": {&third: 10}}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;

@@ -1,6 +1,7 @@
-//! Checks that a member's token has only the rights that it needs, in case it is stolen.
+//! Checks that a member's service account token has only the rights that it needs, in case it is stolen.
 //!
-//! This scenario fails if the Role lacks `resourceNames`, or the chart lacks the admission policy (K18).
+//! Fails if the members' Role is not limited by `resourceNames`, or if the Helm chart lacks the admission
+//! policy that restricts what members may change in pods (K18).
 
 use anyhow::{Context, Result, bail, ensure};
 use api::names::{self, labels};
@@ -14,7 +15,8 @@ use serde_json::json;
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Tries to change an image, a label other than `role` and another cluster's record, and to read Secrets.
+/// Uses a member's token for requests that must be refused, such as changing a pod's image, changing another
+/// cluster's record, and reading Secrets.
 pub(crate) async fn member_token(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -42,7 +44,7 @@ pub(crate) async fn member_token(world: &E2eWorld) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(member.clone(), namespace);
     let maps: Api<ConfigMap> = Api::namespaced(member, namespace);
 
-    // The token must work for its purpose, or the refusals below would mean nothing.
+    // First check that permitted requests succeed. Otherwise the refusals below would prove nothing.
     leases.get(&names::lease(&cluster.name)).await.context("a member reads its own record")?;
     let uid = &replica.uid;
     let label = json!({"metadata": {"uid": uid, "labels": {labels::ROLE: labels::ROLE_REPLICA}}});
@@ -78,7 +80,7 @@ async fn patch(pods: &Api<Pod>, name: &str, change: &serde_json::Value) -> kube:
     pods.patch(name, &PatchParams::default(), &Patch::Strategic(change)).await
 }
 
-/// The Role refuses with 403, the admission policy with 422.
+/// Expects status 403 (refused by RBAC) or 422 (refused by the admission policy).
 fn ensure_refused<T>(what: &str, outcome: kube::Result<T>) -> Result<()> {
     match outcome {
         Err(kube::Error::Api(status)) if [403, 422].contains(&status.code) => Ok(()),

@@ -1,8 +1,8 @@
-//! Tests edits of the spec that pass validation but fail at run time. The roll-out stops at the first member
-//! and is reverted, and a condition reports the failure (K12).
+//! Tests edits of the spec that pass validation but fail at run time. The roll-out must stop at the first
+//! member and be reverted, and a condition must report the failure (K12).
 //!
-//! Fails if the roll-out continues to the second member, the bad template stays in the StatefulSet, or
-//! recovery requires deleting a pod by hand.
+//! Fails if the roll-out continues to the second member, or if the faulty pod template stays in the
+//! StatefulSet. Also fails if the cluster recovers only after a pod is deleted by hand.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ use crate::snapshot::{ClusterSnapshot, MemberPod};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// Sets a parameter that needs a restart to a value that the schema accepts but PostgreSQL refuses.
+/// Sets `shared_buffers`, which needs a restart, to a value that the CRD accepts but PostgreSQL refuses.
 ///
-/// Fails if PostgreSQL restarts with the unchecked value, `SpecValid` does not report the refusal, or the
-/// last good value is lost.
+/// Fails if PostgreSQL is restarted with the invalid value, or if the last good value is lost. Also fails if
+/// the condition `SpecValid` does not report the refusal.
 pub(crate) async fn bad_parameter(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -53,8 +53,8 @@ pub(crate) async fn bad_parameter(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-/// Sets an image that no node has. Pulling is disabled to avoid waiting for an unreachable registry. A pod
-/// that is deleted meanwhile must get the last good template.
+/// Sets an image that no node has. Pulling is disabled to avoid waiting for an unreachable registry. If a pod
+/// is deleted while the roll-out is halted, its replacement must get the last working pod template.
 pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -70,7 +70,6 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     ensure!(bad <= 1, "{bad} members got the bad image: {seen}");
     ensure!(seen.leader_pod()?.image.as_deref() == Some(&image), "the primary got the bad image: {seen}");
 
-    // A new pod must get the last good template.
     let replica = seen.standbys().find(|member| member.image.as_deref() == Some(&image));
     let replica = replica.context("no good replica is left")?.clone();
     cluster.delete_pod(world, &replica.name, None).await?;

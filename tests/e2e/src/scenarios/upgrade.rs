@@ -1,5 +1,5 @@
-//! Tests that clusters created by an earlier revision of Matriarch accept writes while operator and members
-//! are upgraded and downgraded.
+//! Creates clusters with an earlier revision of Matriarch, then upgrades and downgrades the operator and the
+//! members. The clusters must keep accepting writes.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +20,7 @@ use crate::steps::{expect_condition, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 
-/// A second tag for the PostgreSQL image in use, which simulates a newer minor version.
+/// A second tag for the PostgreSQL image in use. The tag simulates a newer minor version.
 const NEWER_POSTGRES: &str = "rig.test/postgres:17-newer";
 
 pub(crate) async fn upgrade_and_downgrade(world: &E2eWorld) -> Result<()> {
@@ -89,7 +89,8 @@ async fn change_versions(
     Ok(())
 }
 
-/// Changes a parameter and waits for its effect, which shows that operator and agents work together.
+/// Sets `work_mem` and waits until it takes effect. This shows that the operator and the agents work
+/// together, even if their versions differ.
 async fn set_work_mem(world: &E2eWorld, cluster: &Cluster, value: &str) -> Result<()> {
     cluster.set_parameter(world, "work_mem", value).await?;
     let is_set = async || {

@@ -1,4 +1,5 @@
-//! Client libraries' connection pools recover by themselves after the primary's pod is deleted under load.
+//! Client libraries' connection pools must recover by themselves when the primary's pod is deleted under
+//! load.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 const POD: &str = "pools";
-/// Timeout for the first write of every pool. Five language runtimes start at once on half a CPU.
+/// Timeout for every pool's first write. It is long because five language runtimes start on half a CPU.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for the end of the programs that use the pools. They give up after three minutes.
+/// How long to wait for the test programs to exit. The programs themselves give up after three minutes.
 const END_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The pools that the programs in `tests/drivers` write through.
@@ -30,8 +31,8 @@ const POOLS: [&str; 9] = [
     "sqlx",
 ];
 
-/// Fails if a failover causes an error that `docs/connect.md` does not list, a former primary still accepts
-/// writes, or an acknowledged write is lost.
+/// Fails if a client gets an error that `docs/connect.md` does not list. Also fails if the former primary
+/// still accepts writes, or if an acknowledged write is lost.
 pub(crate) async fn recover(world: &E2eWorld) -> Result<()> {
     let cluster = world.shared().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
@@ -65,7 +66,7 @@ struct PoolResult<'a> {
     longest: &'a str,
 }
 
-/// Returns the pools that recovered and have as many rows in the database as acknowledged writes.
+/// Returns the pools that recovered and lost no write: their row count equals their acknowledged writes.
 fn recovered_pools(lines: &str) -> BTreeMap<&str, PoolResult<'_>> {
     let fields: Vec<Vec<_>> = lines.lines().map(|line| line.split('\t').collect()).collect();
     let counted = |pool: &str, acknowledged: &str| {

@@ -1,5 +1,5 @@
-//! Runs the programs of `tests/drivers`, which test PostgreSQL client libraries, in a pod that mounts the
-//! connection Secret like an application.
+//! Runs the programs in `tests/drivers`, which test PostgreSQL client libraries. Their pod mounts the Secret
+//! `<cluster>-app`, as an application's pod would.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl DriverPod {
     }
 }
 
-/// Returns a container that runs the programs with these arguments.
+/// Returns a container that runs `tests/drivers/run.sh` with `arguments`.
 pub(super) fn container(name: &str, arguments: &[&str], environment: &Value) -> Value {
     json!({
         "name": name,
