@@ -1,8 +1,8 @@
-//! Reads samples that released versions wrote, to test that the current code can still read them.
+//! Reads sample files written by released versions, to test that the current code can still parse them.
 //!
-//! A format is compatible if the current type parses every sample and serializes it again without loss. A
-//! renamed or retyped field fails this round trip. Packages that test their formats include this file with
-//! `#[path]`. Cargo runs tests in the including package's directory, so `RELEASED` is relative to that.
+//! A format is compatible if today's Rust type parses every sample and serializes it again without loss. This
+//! round trip fails if a field was renamed or changed its type. Packages that test their formats include this
+//! file with `#[path]`. `RELEASED` is relative to the including package's directory, where Cargo runs tests.
 
 #![allow(dead_code, reason = "each package reads its part")]
 
@@ -33,18 +33,17 @@ pub(crate) fn text(sample: &Path) -> String {
     std::fs::read_to_string(sample).unwrap_or_else(|error| panic!("{}: {error}", sample.display()))
 }
 
-/// Parses a sample file as the current type.
 pub(crate) fn read<T: DeserializeOwned>(sample: &Path) -> T {
     parse(sample, &text(sample))
 }
 
-/// Parses `text`, which comes from the file `sample`, as the current type.
+/// `sample` is the file that `text` comes from. It appears only in the panic message.
 pub(crate) fn parse<T: DeserializeOwned>(sample: &Path, text: &str) -> T {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{}: {error}", sample.display()))
 }
 
-/// Parses `text`, which comes from the file `sample`, and asserts that the current type serializes it again
-/// without loss. Returns the value.
+/// Parses `text` as `T` and returns the value. Asserts that serializing the value again loses nothing.
+/// `sample` is the file that `text` comes from.
 pub(crate) fn assert_kept<T: DeserializeOwned + Serialize>(sample: &Path, text: &str) -> T {
     let value: T = parse(sample, text);
     let today = serde_json::to_value(&value).expect("what was read can be written");

@@ -1,5 +1,7 @@
-//! Models how the agent's driver executes each action: at once, in steps between which it may crash, or as a
-//! long-running action that blocks all others.
+//! Models how the agent's driver executes each action. Some actions finish at once. Others run in steps, and
+//! the agent may crash between two steps. A long-running action blocks all other actions.
+//!
+//! `m` is the index of a member, and `life` identifies one run of its agent.
 
 use ha::{
     Action, Bootstrap, Epoch, FenceToken, Gate, Names, Record, RouteAction, ServerAction, ServerActionKind,
@@ -13,10 +15,9 @@ use crate::member::{LongAct, Member, Pending, PostgresState, ShortAct};
 use crate::world::World;
 
 impl World {
-    /// Begins an action, unless it is already running or the agent is busy.
+    /// Begins an action, unless the same action is already running or a long-running action blocks the agent.
     pub(crate) fn order_action(&mut self, m: usize, life: u64, action: Action) {
-        // Draw both durations for every action, so that later random numbers do not depend on the action's
-        // type.
+        // Always draw both durations, so that later random numbers do not depend on the type of the action.
         let (quick, slow) = (self.dice.millis(1, 40), self.dice.millis(300, 2500));
         let agent = self.agent_mut(m, life);
         if agent.is_none_or(|agent| agent.busy.is_some()) {
@@ -90,7 +91,7 @@ impl World {
                     self.stop_fast(m);
                 }
             }
-            // These need a stopped server.
+            // These actions need a stopped server, and do nothing otherwise.
             ServerAction::Rewind { .. }
             | ServerAction::Reclone { .. }
             | ServerAction::WipeUnrecorded
@@ -171,8 +172,8 @@ impl World {
         }
     }
 
-    /// Stores the record that makes this member the leader in its promise. Returns false if the agent's
-    /// newest record no longer matches the fence token.
+    /// Copies the record that names this member as the leader into the member's promise. Returns false if the
+    /// agent's newest record no longer matches the fence token.
     fn keep_won(&mut self, m: usize, fence: &FenceToken, timeline: Timeline) -> bool {
         let Some(member) = self.members.get_mut(m) else { return false };
         let Some(pod) = &member.pod else { return false };
@@ -206,8 +207,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Writes ("plants") a history file for every timeline between the current and the new one. PostgreSQL
-    /// skips timelines that have such a file, and so chooses the new one (P11).
+    /// Makes PostgreSQL choose `timeline` at its promotion. PostgreSQL skips timelines that have a history
+    /// file. So this writes ("plants") a history file for each timeline that must be skipped (P11).
     pub(crate) fn plant(&mut self, m: usize, timeline: Timeline) {
         let plant = self.world_rules.plant_timelines;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -219,8 +220,8 @@ impl World {
         }
     }
 
-    /// The second step of a promotion, after the history files and `synchronous_standby_names` are written:
-    /// closes the gate and tells PostgreSQL to promote.
+    /// Closes the gate and tells PostgreSQL to promote. This is the second step of a promotion. The first
+    /// step wrote the history files and `synchronous_standby_names`.
     pub(crate) fn tell_postgres_to_promote(&mut self, m: usize, life: u64, timeline: u32, names: Names) {
         let close = self.world_rules.close_gate;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -228,19 +229,19 @@ impl World {
             return;
         }
         if let Some(data) = &mut member.data {
-            // Close the gate. Otherwise, read-only sessions could write right after the promotion (P21).
+            // Close the gate. Otherwise, sessions opened on the standby could write after promotion (P21).
             data.gate_open = !close;
         }
         self.promote(m, timeline, names);
         if let Some(agent) = self.agent_mut(m, life) {
-            // Make the agent's next announcement due now, so that the standbys can attach.
+            // Send the agent's state to its peers now, so that the standbys can connect to the new primary.
             agent.announced = 0;
         }
         self.wake_agent(m);
     }
 
-    /// Whether the member must keep its old data while it clones again, because the data is intact and an
-    /// electorate names the member.
+    /// Whether the member must keep its old data until a new clone replaces it. This is the case if the data
+    /// is intact and the member belongs to an electorate.
     fn stays_until_replaced(&self, m: usize) -> bool {
         let Some(member) = self.members.get(m) else { return false };
         let whole =
@@ -298,8 +299,8 @@ impl World {
                 }
                 agent.doing.remove(&short);
                 if keeps {
-                    // The new standbys acknowledge commits from now on, so the record that names them must be
-                    // on disk first (§2).
+                    // The standbys in `names` can acknowledge commits from now on. So the record that lists
+                    // them must be stored in the promise first. On a full disk, the action fails (§2).
                     if member.full_until > now {
                         return;
                     }
@@ -370,7 +371,7 @@ impl World {
         let standby = self.members.get(m).and_then(Member::standby);
         let receives = standby.is_some_and(|standby| standby.conn.is_some() && standby.upstream.is_none());
         if receives && self.world_rules.seal_stops_stream {
-            // The promise is written only after the stream has surely ended.
+            // The walreceiver is still running. Write the promise only after it has exited.
             self.later(10 * MS, Event::SealPromise { m, agent: life, below });
             return;
         }
@@ -379,7 +380,7 @@ impl World {
         let Some(agent) = member.agent_mut(life) else { return };
         agent.doing.remove(&ShortAct::Server(ServerActionKind::Seal));
         if full {
-            // The promise cannot be written, so nothing is promised. `decide` orders the seal again.
+            // The disk is full, so the seal is not stored. `ha::decide` will order the seal again.
             return;
         }
         member.promise.sealed_below = member.promise.sealed_below.max(Epoch(below));
@@ -394,7 +395,7 @@ impl World {
         let Some(member) = self.members.get(m) else { return };
         let connected = member.standby().is_some_and(|standby| standby.upstream.is_some());
         if connected {
-            // The standby got an upstream again meanwhile. The next `Seal` action detaches it.
+            // The standby has meanwhile been told to follow a primary again. The next `Seal` detaches it.
             self.wake_agent(m);
             return;
         }

@@ -1,5 +1,5 @@
-//! Models the agent's driver: it builds the `View` that is the input of `ha::decide`, begins the actions that
-//! were decided, and exchanges announcements with its peers.
+//! Models the agent's driver. The driver builds a `View`, passes it to `ha::decide`, and begins the returned
+//! actions. It also exchanges announcements: the messages in which agents tell their peers their state.
 
 mod api_requests;
 
@@ -33,8 +33,8 @@ impl World {
             return;
         }
         running.beat = now;
-        // In asynchronous mode, the supervisor tells a new agent when the leader's lease began. Drop that
-        // time in half of the cases, as if the previous agent had died before reporting it.
+        // In asynchronous mode, the supervisor tells a new agent when the leader's lease began. Omit
+        // `lease_from` in half of the cases, as if the previous agent had died before telling the supervisor.
         let lease_from = running.lease_from.filter(|_| !Dice::new(self.seed ^ life).permille(500));
         // A running PostgreSQL may answer the new agent before or after the API server does.
         let runs = !matches!(running.state, PostgresState::Down);
@@ -64,15 +64,15 @@ impl World {
         self.say(|| format!("pg-{m} agent starts"));
         self.later(0, Event::Tick { m, agent: life });
         self.later(first_answer_at - now, Event::Tick { m, agent: life });
-        // If the previous agent died while sealing, the standby neither streams nor knows the end of its log.
-        // Search for the end again, as the real driver does.
+        // If the previous agent died while sealing, the standby is not streaming and the end of its WAL is
+        // unknown. Search for the end of the WAL again, as the real driver does.
         let unmeasured = |standby: &StandbyState| standby.upstream.is_none() && standby.end.is_none();
         if self.members.get(m).and_then(Member::standby).is_some_and(unmeasured) {
             self.measure_end_of_log(m);
         }
     }
 
-    /// Schedules a decision of this agent, because something changed.
+    /// Makes the agent of member `m` call `ha::decide` soon. Called when its input has changed.
     pub fn wake_agent(&mut self, m: usize) {
         let (now, at) = (self.now, self.now + MS / 2);
         let Some(pod) = self.pod_mut(m) else { return };
@@ -123,7 +123,7 @@ impl World {
             peers: agent.peers.clone(),
             route,
             swapping: agent.pending.is_some(),
-            // Not needed here: the view shows PostgreSQL as busy during a promotion.
+            // The simulator does not need this flag, because `postgres` is `Busy` during a promotion.
             promoting: false,
             promotion_moved_at: None,
             rewound_wal_end: member
@@ -148,8 +148,8 @@ impl World {
         }
         match &pod.state {
             PostgresState::Down => Postgres::Stopped(Stopped {
-                // For a primary, use the timeline of the log, even if no checkpoint has written it to the
-                // control file yet.
+                // For a primary, use the timeline of its WAL, even if no checkpoint has written that timeline
+                // to the control file yet.
                 timeline: Timeline(if data.was_standby { data.control } else { data.wal.timeline().0 }),
                 was_standby: data.was_standby,
                 clean: data.clean,
@@ -166,8 +166,8 @@ impl World {
             PostgresState::Standby(standby) => Postgres::Standby(Standby {
                 timeline: data.wal.timeline(),
                 upstream: standby.upstream.clone(),
-                // If a test switches the rule `seal_stops_stream` off, the agent overlooks a walreceiver that
-                // still runs after its upstream was removed.
+                // A walreceiver can keep running after its upstream was removed. The agent overlooks such a
+                // walreceiver only if a mutation switches off the rule `seal_stops_stream`.
                 streaming: standby.conn.is_some()
                     && (standby.upstream.is_some() || self.world_rules.seal_stops_stream),
                 received: standby.received.map(lsn),
@@ -235,7 +235,7 @@ impl World {
         for action in decision.actions.clone() {
             self.order_action(m, life, action);
         }
-        // Like the real driver, repeat a search for the end of the log that found nothing.
+        // Like the real driver, search for the end of the WAL again if the last search found nothing.
         let unmeasured = |standby: &StandbyState| {
             standby.upstream.is_none()
                 && standby.end.is_none()
@@ -258,7 +258,8 @@ impl World {
         }
     }
 
-    /// Sets `fence_xid`, once per run as a primary. A WAL position stands in for the next transaction id.
+    /// Sets `fence_xid`, the first transaction id that no earlier leader used, once per run as a primary. The
+    /// simulator uses a WAL position in place of a transaction id.
     fn read_fence_xid(&mut self, m: usize) {
         let now = self.now;
         let answers = |member: &&mut Member| member.pg_frozen.max(member.unanswered_until) <= now;

@@ -20,7 +20,7 @@ pub enum AgentRequest {
     Retract {
         boot: Boot,
     },
-    /// Label the pod of the life that `boot` identifies, if that pod still exists (K18).
+    /// Set the label `role` on the pod that `boot` identifies, if that pod still exists (K18).
     Label {
         boot: Boot,
         role: Role,
@@ -36,7 +36,7 @@ pub enum Response {
     },
     /// There is no readable record.
     Hidden(Hidden),
-    /// 429 or 500: the request had no effect.
+    /// HTTP status 429 or 500: the request had no effect.
     Refused {
         id: u64,
     },
@@ -44,7 +44,7 @@ pub enum Response {
         swap: Swap,
         version: u64,
     },
-    /// The version differed. The response carries the current record.
+    /// A swap failed because the record's version had changed. The response carries the current record.
     Conflict {
         record: Record,
         version: u64,
@@ -52,7 +52,7 @@ pub enum Response {
     Route {
         route: Option<(Epoch, Boot)>,
     },
-    /// The pod has the label, or is gone.
+    /// The pod now has the requested label, or no longer exists.
     Labelled,
 }
 
@@ -67,11 +67,12 @@ pub enum Hidden {
 
 #[derive(Debug)]
 pub struct ApiServer {
-    /// Set while the record is deleted or edited. `record` keeps the old content for a human to restore.
+    /// Set while the record is unreadable. `record` keeps the old content, which a human can restore.
     pub hidden: Option<Hidden>,
-    /// The version of the empty Lease that the operator creates while it rebuilds a deleted record.
+    /// While the operator rebuilds a deleted record, it creates an empty Lease as a placeholder. This is the
+    /// version of that Lease.
     pub place: Option<u64>,
-    /// The newest record, kept here while `record` holds a substitute, such as a restored backup.
+    /// The newest record, saved here while `record` holds other content, such as a restored backup.
     pub newest: Option<Record>,
     /// Backups of the record, with their versions.
     pub backups: Vec<(Record, u64)>,
@@ -81,12 +82,13 @@ pub struct ApiServer {
     pub late: u64,
     /// Per mille of requests that a proxy repeats.
     pub repeats: u64,
-    /// This many of every 1000 watch events are disturbed: half are delayed by seconds, and half are lost.
+    /// Per mille of watch events that are disturbed. Half of these are delayed by seconds, and half are lost.
     pub lags: u64,
     pub record: Record,
     /// The record's version, which counts all writes and restores.
     pub version: u64,
-    /// Maps the raised `version` after each restore to the backup's old version, which clients see instead.
+    /// A restore increments `version`, but clients see the backup's old version. This maps each such
+    /// `version` to the version that clients see.
     pub restored: BTreeMap<u64, u64>,
     /// When the last backup was restored.
     pub restored_at: u64,
@@ -96,12 +98,12 @@ pub struct ApiServer {
     pub down: bool,
     /// Per mille of requests that take effect but get no response.
     pub lost_answers: u64,
-    /// Members whose requests take effect but are not answered, and until when.
+    /// Maps a member's index to a time. Until then, the member's requests take effect but get no response.
     pub deaf: BTreeMap<usize, u64>,
 }
 
 impl ApiServer {
-    /// Stops refusing, delaying, repeating and losing requests, responses and watch events.
+    /// Ends the random faults that affect requests, responses and watch events.
     pub(crate) fn make_reliable(&mut self) {
         self.lost_answers = 0;
         self.refuses = 0;
@@ -117,7 +119,7 @@ impl ApiServer {
         self.version += 1;
     }
 
-    /// The `resourceVersion` that clients see for `version`. For a restored backup, it is the backup's own.
+    /// The `resourceVersion` that clients see for `version`. A restored backup keeps its old number.
     pub fn name(&self, version: u64) -> Version {
         Version(self.restored.get(&version).unwrap_or(&version).to_string())
     }

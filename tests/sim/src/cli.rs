@@ -1,8 +1,8 @@
 //! The command line of `matriarch-sim`: runs the simulator of the protocol, or replays an agent's decision
 //! log.
 //!
-//! A *seed* determines one simulated run with random faults. A *mutation* switches one rule of the protocol
-//! off, to show that the simulator detects the damage.
+//! A *seed* determines one simulated run with random faults. A *mutation* switches off one rule of the
+//! protocol, to show that the simulator detects the resulting failure.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -35,10 +35,10 @@ struct Arguments {
     /// With --seed: find a small set of faults with which the seed still fails, and print it.
     #[arg(long)]
     shrink: bool,
-    /// Switch off the rules with these mutation names.
+    /// Apply these mutations. Each switches off one rule of the protocol.
     #[arg(long, value_delimiter = ',')]
     mutation: Vec<String>,
-    /// Switch off each rule in turn, or only those of --mutation, and report which invariant fails.
+    /// Run each mutation in turn and report which invariant fails. Use --mutation to run only some.
     #[arg(long)]
     mutations: bool,
     /// With --mutations: print the results as a Markdown table.
@@ -47,7 +47,7 @@ struct Arguments {
     /// With --mutations: write the table of results into --document.
     #[arg(long)]
     write: bool,
-    /// With --mutations: fail if the table in the document is out of date.
+    /// With --mutations: fail if the table in --document is out of date.
     #[arg(long)]
     check: bool,
     /// With --mutations: test only the safety rules, which need few seeds.
@@ -62,11 +62,11 @@ struct Arguments {
     /// Run one scenario and print its transcript.
     #[arg(long, value_name = "FILE")]
     scenario: Option<PathBuf>,
-    /// Inject no faults (L2, L3).
+    /// Inject no faults. Checks that the leader never changes and an idle cluster writes nothing (L2, L3).
     #[arg(long)]
     calm: bool,
-    /// Use asynchronous mode. Checks that there is one primary at a time (A1), that losses stay within
-    /// `maxLag` (A2, A3), and that the cluster recovers.
+    /// Use asynchronous mode. Checks that there is one primary at a time, that data loss stays within
+    /// `maxLag`, and that the cluster recovers (A1, A2, A3).
     #[arg(long)]
     asynchronous: bool,
     /// Inject these kinds of faults much more often.
@@ -123,8 +123,8 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
             let names: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name).collect();
             format!("no mutation {name:?}; there are: {}", names.join(", "))
         })?;
-        // The loop runs backwards, so the first mutation on the command line decides which faults are
-        // injected more often.
+        // `focus` lists the faults to inject more often. The loop runs backwards, so the `focus` of the first
+        // mutation on the command line wins.
         kind.focus = mutation.focus;
         kind.asynchronous |= mutation.asynchronous;
         mutation.switch_off(&mut rules, &mut world_rules);
@@ -200,7 +200,7 @@ fn digests(arguments: &Arguments, kind: SeedKind) {
     }
 }
 
-/// Leaves out faults in ever smaller batches, as long as the seed still fails.
+/// Finds a small set of faults with which the seed still fails. Skips faults in batches of decreasing size.
 fn shrink(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind) -> anyhow::Result<()> {
     let whole = run_without(seed, rules, world_rules, kind, &BTreeSet::new(), false);
     let violation = whole.violation.with_context(|| format!("seed {seed} passes: nothing to shrink"))?;

@@ -20,9 +20,9 @@ impl World {
         let system = other.promise.system_identifier;
         if fails {
             self.say(|| format!("pg-{m} copy from pg-{p} fails"));
-            // A rewind that fails half-way destroys the data of `m`. A cluster in which too many members lose
-            // their data cannot recover without a human. So if an electorate may need `m`, pretend that the
-            // rewind failed before it changed anything.
+            // A rewind that fails halfway destroys the data of `m`. If too many members lose their data, the
+            // cluster cannot recover without a human. To avoid that, pretend that the rewind failed before it
+            // changed anything, but only if an electorate may need `m`.
             let id = self.members.get(m).map(Member::id);
             let needed = self.api.record.electorates.iter().any(|electorate| {
                 electorate.members.is_empty() || id.as_ref().is_some_and(|id| electorate.members.contains(id))

@@ -14,13 +14,13 @@ use crate::faults::triggered::FollowUp;
 use crate::lost_record::Rebuild;
 use crate::wal::SimWalRecord;
 
-/// `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of that process, and the
-/// event has no effect if that run has ended.
+/// `m` is the index of a member. The fields `agent`, `pg` and `pod` identify one run of its agent, PostgreSQL
+/// or pod. The event has no effect if that run has ended. `conn` identifies a replication connection.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// An agent runs one iteration of its main loop.
     Tick { m: usize, agent: u64 },
-    /// An announcement arrives.
+    /// An announcement, in which an agent tells its peers its state, arrives at member `to`.
     Announce { to: usize, said: Rc<Announcement> },
     /// A connection to a peer was refused.
     Refused { m: usize, agent: u64, peer: MemberName },
@@ -28,17 +28,17 @@ pub enum Event {
     Connect { m: usize, pg: u64 },
     /// WAL arrives at a standby.
     Wal { conn: u64, start: usize, records: Vec<SimWalRecord> },
-    /// A standby's flush ends.
+    /// A standby has finished flushing WAL.
     StandbyFlush { m: usize, pg: u64, conn: u64, to: usize },
     /// A walreceiver exits late, some time after its standby detached from the upstream.
     Hangup { conn: u64 },
     /// A standby's reply arrives at its primary.
     Reply { conn: u64, flushed: usize },
-    /// Both ends of a stream check that the other one is there.
+    /// Each end of a replication connection checks that the other end is still reachable.
     Keepalive { conn: u64 },
-    /// A primary's flush ends.
+    /// A primary has finished flushing WAL.
     PrimaryFlush { m: usize, pg: u64, to: usize },
-    /// A start of Postgres ends.
+    /// PostgreSQL has finished starting.
     Started { m: usize, pg: u64 },
     /// A promotion's end-of-recovery record is written.
     Promoted { m: usize, pg: u64 },
@@ -48,18 +48,18 @@ pub enum Event {
     PromoteStep { m: usize, agent: u64, timeline: u32, names: Names },
     /// A promotion has removed `standby.signal` (P24).
     SignalRemoved { m: usize, pg: u64 },
-    /// A client cancels its commit's wait for standbys (P2).
+    /// A client cancels a commit that is waiting for standbys (P2).
     Cancel { m: usize, pg: u64, at: usize },
     /// A client reads from any primary whose gate is open.
     ClientRead,
     /// This version of the settings reaches a member.
     Wishes { m: usize, version: u64, settings: Rc<Settings> },
-    /// An operator process reconciles. `again` marks a periodic reconcile, which schedules the next one.
+    /// An operator process reconciles. If `again` is set, it also schedules the next periodic reconcile.
     Reconcile { copy: u64, again: bool },
-    /// An operator process empties the write Service's endpoints if they are still those that it saw (K3).
+    /// An operator process empties the write Service's EndpointSlice, if the slice still equals `seen` (K3).
     EmptyRoute { seen: (Epoch, Boot) },
-    /// An operator process gives up a volume, in two events (K14). The first checks that the record still
-    /// equals `seen`. The second, whose `seen` is `None`, deletes the volume's claim.
+    /// An operator process discards a member's volume. This takes two events. The first checks that the
+    /// record still equals `seen`. The second has `seen: None` and deletes the PersistentVolumeClaim (K14).
     GiveUp { m: usize, incarnation: Incarnation, seen: Option<Rc<Record>> },
     /// A step in restoring a lost record.
     Rebuild(Rebuild),
@@ -71,15 +71,15 @@ pub enum Event {
     Cut { m: usize },
     /// A member is cut off from the API server.
     CutApi { m: usize },
-    /// A later part of a fault.
+    /// A later step of a fault that has several steps.
     FollowUp { part: FollowUp },
-    /// This pod's frozen processes resume. If the node's clock was frozen too, it resumes at `clock`.
+    /// This pod's frozen processes resume. If the node's clock was frozen too, it continues from `clock`.
     Thaw { m: usize, pod: Boot, clock: Option<Instant> },
     /// A standby's search for the end of its WAL finishes.
     Measured { m: usize, pg: u64, upstreams: u64 },
-    /// A change of `synchronous_standby_names` has reached every process.
+    /// A change of `synchronous_standby_names` has reached every PostgreSQL process.
     NamesInForce { m: usize, pg: u64, change: u64 },
-    /// A fast stop checks whether it is done.
+    /// The agent checks whether a fast shutdown of PostgreSQL has finished.
     Stopping { m: usize, pg: u64, agent: u64, since: u64 },
     /// An action of the driver ends.
     Done { m: usize, agent: u64, action: Box<ServerAction> },
@@ -101,7 +101,7 @@ pub enum Event {
     Heal(Heal),
     /// A supervisor checks its agent.
     Supervise { m: usize, pod: u64 },
-    /// The kubelet's last liveness probe, which restarts the container if PID 1 still hangs.
+    /// The last liveness probe before the kubelet gives up. If PID 1 still hangs, the container is restarted.
     Probed { m: usize, pod: u64 },
     /// A pod starts.
     PodStart { m: usize },
@@ -138,7 +138,7 @@ impl Ord for Scheduled {
     }
 }
 
-/// Events in order of time, then of scheduling.
+/// Events in order of time. Events with the same time keep the order in which they were scheduled.
 #[derive(Debug, Default)]
 pub struct Queue {
     heap: BinaryHeap<Scheduled>,

@@ -1,4 +1,4 @@
-//! The catalog of random faults, and the injection of the simple ones.
+//! Lists all kinds of random faults, and implements the simple ones. The submodules implement the rest.
 
 mod freeze;
 mod healing;
@@ -20,7 +20,7 @@ pub use healing::Heal;
 
 type InjectFault = fn(&mut World, usize);
 
-/// Every kind of fault: its name, its base weight, and a function that injects it at the given member.
+/// Every kind of fault: its name, its default relative frequency, and a function that injects it at a member.
 pub const FAULTS: [(&str, u64, InjectFault); 47] = [
     ("postgres", 12, |w, m| {
         w.say(|| format!("FAULT pg-{m}: Postgres is killed"));
@@ -92,7 +92,7 @@ impl World {
         self.dice.index(n)
     }
 
-    /// Half of the faults hit the recorded leader.
+    /// Chooses the member that a fault hits: the leader in half of the cases, otherwise any member.
     fn victim(&mut self) -> usize {
         match self.leader() {
             Some(leader) if leader < self.member_count() && self.dice.permille(500) => leader,
@@ -115,7 +115,7 @@ impl World {
         if self.skip.contains(&number) {
             return;
         }
-        // Each fault has its own random generator, so that skipping an earlier fault does not change it.
+        // Each fault has its own random generator, so that skipping one fault does not change later ones.
         let own = Dice::new(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number);
         let usual = std::mem::replace(&mut self.dice, own);
         self.inject_fault();
@@ -185,7 +185,7 @@ impl World {
         self.publish_settings();
     }
 
-    /// Cuts the members off one after the other, and reconnects them in another order.
+    /// Cuts most members off from their peers, each at a random time and for a random duration.
     fn swizzle(&mut self) {
         self.say(|| "FAULT a swizzled partition".to_owned());
         for m in 0..self.member_count() {
@@ -217,7 +217,8 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// The leader cannot reach the API server for longer than a lease lasts. Then one standby is cut off.
+    /// Cuts the leader off from the API server for longer than the lease of asynchronous mode. Near the end
+    /// of that time, also cuts one standby off from its peers.
     fn outlast_a_lease(&mut self) {
         let (m, at) = (self.any_member(), self.dice.millis(18_000, 24_000));
         let Some(leader) = self.leader().filter(|leader| *leader != m) else { return };
@@ -232,8 +233,8 @@ impl World {
         self.stop_answering(m, long);
     }
 
-    /// PostgreSQL keeps serving open sessions, but answers no new connection for `long` nanoseconds, not even
-    /// the agent's.
+    /// For `long` nanoseconds, PostgreSQL answers no new connection, not even the agent's. Open sessions keep
+    /// working.
     pub(crate) fn stop_answering(&mut self, m: usize, long: u64) {
         let until = self.now + long;
         self.say(|| format!("FAULT pg-{m}: Postgres answers nobody anew until {:.3}", seconds(until)));
@@ -323,8 +324,8 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Cuts one standby off from the leader, while all other members still hear the leader. Usually only the
-    /// direction from the leader to the standby is cut.
+    /// Cuts one standby off from the leader, while all other members stay connected to the leader. Usually
+    /// only the direction from the leader to the standby is cut.
     fn isolate_from_leader(&mut self, _: usize) {
         let (m, both) = (self.any_member(), self.dice.permille(300));
         let Some(leader) = self.leader().filter(|leader| *leader != m) else { return };
@@ -337,7 +338,8 @@ impl World {
         self.later(until, Event::Heal(Heal::Network));
     }
 
-    /// Loses a volume only if all other members are healthy. No protocol survives a greater data loss (§3).
+    /// Destroys the volume of `m`, but only if all other members are healthy and have the data. No protocol
+    /// could survive the loss otherwise (§3).
     fn lose_volume(&mut self, m: usize) {
         if self.can_spare(m) {
             self.replace_volume(m);

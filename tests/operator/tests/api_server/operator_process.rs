@@ -1,7 +1,7 @@
 //! Runs an operator inside the test process, on its own Tokio runtime, so that a kill stops all its tasks.
 //!
-//! It uses the real watches, reconciliation and error policy. Only leader election is left out;
-//! [`crate::election`] tests that with real processes.
+//! The operator uses the real watches, reconciliation and error policy. Only the leader election among
+//! operator processes is left out; [`crate::election`] tests it with real processes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ use crate::traffic::Traffic;
 use crate::wait;
 use crate::world::{CALL_TIMEOUT, OperatorWorld, operator_config};
 
-/// Returns the operator's configuration, including the images for clusters that name none.
+/// Returns the operator's configuration for tests, including the default images.
 pub(crate) fn defaults() -> Defaults {
     let images = [(17, "registry.test/postgres:17.6"), (18, "registry.test/postgres:18.1")];
     Defaults {
@@ -68,7 +68,7 @@ impl TestOperator {
         Self { traffic, runtime: Some(runtime) }
     }
 
-    /// Waits until the operator has written nothing for this long.
+    /// Waits until a period of length `during` passes in which the operator writes nothing.
     pub(crate) async fn wait_until_quiet(&self, during: Duration) {
         let started = Instant::now();
         wait::until(&format!("no write for {during:?}"), async || {
@@ -97,7 +97,7 @@ impl Drop for TestOperator {
     }
 }
 
-/// Builds the context of a reconciliation. Tests that call `reconcile` directly use it too.
+/// Builds the context that `reconcile` takes. Tests that call `reconcile` directly also use this function.
 pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext> {
     Arc::new(ReconcileContext {
         reconcile_slots: tokio::sync::Semaphore::new(4),
@@ -114,7 +114,7 @@ pub(crate) fn context(calls: Calls, defaults: Defaults) -> Arc<ReconcileContext>
     })
 }
 
-/// For tests that call `reconcile`: a client with the operator's rights, whose requests `traffic` records.
+/// Returns a client that has the operator's rights and records its writes in `traffic`.
 pub(crate) async fn recorded_calls(traffic: &Traffic) -> Calls {
     let config = for_calls(operator_config().await, CALL_TIMEOUT);
     Calls::new(ClientBuilder::try_from(config).unwrap().with_layer(traffic).build(), CALL_TIMEOUT)

@@ -1,6 +1,7 @@
-//! While a cluster is `paused`, the operator leaves it alone and reports that. Afterwards it catches up.
+//! While a cluster is `paused`, the operator leaves it alone and reports the pause in a condition. When the
+//! pause ends, the operator applies the changes that were made meanwhile.
 //!
-//! Fails if an object is written while the cluster is paused.
+//! Fails if, during the pause, the operator writes anything but the status, the settings or a stale slice.
 
 use std::time::{Duration, Instant};
 
@@ -24,8 +25,8 @@ async fn a_paused_cluster_is_left_alone() {
     world.delete(&world::POD, "pg-2").await;
     tokio::time::sleep(Duration::from_secs(7)).await;
     let writes: Vec<String> = operator.traffic.since(since);
-    // The operator still writes the settings, to tell the members of the pause. It also empties an
-    // EndpointSlice whose pod is gone (K3).
+    // The operator still writes the settings ConfigMap, which tells the members that the cluster is paused.
+    // It also empties an EndpointSlice whose pod is gone (K3).
     let allowed = [
         "PATCH postgresclusters/pg/status",
         "PUT endpointslices/pg-pgread-ipv4",

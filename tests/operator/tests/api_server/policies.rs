@@ -1,5 +1,5 @@
-//! The chart's admission policies restrict members and the operator, but no other user. All other tests here
-//! run with the policies, too, which shows that they allow every write that the operator needs.
+//! The Helm chart's admission policies restrict members and the operator, but no other user. The policies
+//! also apply in all other API server tests, which shows that they allow every write that the operator needs.
 //!
 //! Fails if the chart lacks the policies.
 
@@ -60,8 +60,8 @@ impl DryRun {
     }
 }
 
-/// Retries until a policy refuses the request with the message `why`, because a new policy takes a moment to
-/// come into effect.
+/// Asserts that a policy refuses the request with a message that contains `why`. Retries, because a new
+/// policy takes a moment to come into effect.
 async fn assert_refused(user: &OperatorWorld, kind: &ResourceKind, request: DryRun, why: &str) {
     wait::until_within(Duration::from_secs(10), &format!("{request:?} is refused: {why}"), async || {
         match request.clone().send(user, kind).await {
@@ -121,7 +121,7 @@ async fn k2_a_member_writes_only_the_slices_of_its_cluster() {
         };
         assert_eq!(publish(7).await, Published::Written, "{service}");
         world.delete(&world::SLICE, &format!("{service}-ipv4")).await;
-        // The operator may recreate the slice first, without endpoints.
+        // The operator may recreate the slice, without endpoints, before the member publishes it again.
         assert_eq!(publish(8).await, Published::Written, "{service}: a deleted slice is made again");
         let emptied = slices.retract(&route, IpFamily::V4, ha::Epoch(8), ha::Boot(8)).await.unwrap();
         assert_eq!(emptied, Published::Written, "{service}");
@@ -253,7 +253,7 @@ async fn the_operator_writes_only_what_belongs_to_a_cluster() {
     let account = json!({"spec": {"template": {"spec": {"serviceAccountName": "shop"}}}});
     assert_refused(&operator, &world::STATEFUL_SET, DryRun::Merge("pg", account), "no pods but members")
         .await;
-    // The operator may delete any Endpoints object, because one could misroute clients of our Services (K1).
+    // The operator may delete any Endpoints object: a stray one could misroute our Services' clients (K1).
     world.create_object(&ENDPOINTS, json!({"metadata": {"name": "by-hand"}})).await;
     assert_allowed(&operator, &ENDPOINTS, DryRun::Delete("by-hand")).await;
 }
@@ -275,7 +275,8 @@ async fn a_cluster_in_kube_system_is_refused() {
     drop(operator);
 }
 
-/// Checks the policies against the controller for roles and databases, which no other test here runs.
+/// Checks that the policies allow the writes of the controller for PostgresRoles and PostgresDatabases. No
+/// other API server test runs that controller.
 #[tokio::test]
 async fn roles_and_databases_are_passed_on() {
     let (world, _operator) = cluster_without_agents("databases").await;
@@ -309,7 +310,7 @@ async fn roles_and_databases_are_passed_on() {
         assert_eq!(login["metadata"]["annotations"]["matriarch.dev/rotate-password"], "now");
     }
     assert!(world.get(&world::SECRET, &names::databases_secret("pg")).await.is_some());
-    // Once their cluster is gone, deleted PostgresRoles must not wait for a leader to drop them.
+    // Once the cluster is gone, a deleted PostgresRole must disappear, although no leader can drop its role.
     for place in [&world, &apart] {
         place.api::<api::PostgresRole>().delete("shop", &DeleteParams::default()).await.unwrap();
     }

@@ -1,5 +1,5 @@
-//! An idle cluster causes no writes (L2). The test counts writes, including Events, at the operator's client.
-//! It has three clusters: a healthy one, one whose members do not start, and one whose spec is refused.
+//! An idle cluster causes no writes (L2). The test counts the operator's write requests, including Events. It
+//! uses three clusters: a healthy one, one whose members do not start, and one whose spec is refused.
 //!
 //! Fails if the status changes with each reconciliation, or if an unchanged object is applied again.
 
@@ -53,7 +53,7 @@ async fn l2_a_cluster_at_rest_costs_no_write() {
     let before = versions(&world).await;
     operator.kill();
 
-    // A new operator remembers nothing, so it may apply every object once, but must change none.
+    // A new operator does not know what is applied. It may apply each object once, but must not change any.
     let other = TestOperator::start(&world).await;
     wait::until("every object is applied once", async || {
         let writes: Vec<String> =

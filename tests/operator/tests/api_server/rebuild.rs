@@ -1,7 +1,7 @@
 //! The operator restores a deleted record once every member has reported the last record that it saw (§2).
 //!
-//! The test simulates members with listeners on loopback, at the pods' addresses and with the cluster's
-//! certificates. Fails if the record is restored before all have answered, or is not the newest one reported.
+//! Each member is simulated by a TLS listener that uses the cluster's certificates and a loopback address.
+//! Fails if the operator does not wait for all answers, or does not restore the newest reported record.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(9);
 
 type Answers = Arc<Mutex<BTreeMap<String, Kept>>>;
 
-/// Starts a listener for each member that replies from `answers`, and gives the pod the listener's address.
+/// Starts one listener per member, and sets the pod's IP to its address. The listeners reply from `answers`.
 async fn listen(world: &OperatorWorld, cluster: &str, answers: &Answers) {
     let secret = world.calls.get::<Secret>(&world.namespace, &names::peer_secret(cluster)).await.unwrap();
     let data = secret.unwrap().data.unwrap();
@@ -95,8 +95,8 @@ async fn a_lost_record_is_restored_once_all_members_have_reported_their_copies()
     let lease = world.get(&world::LEASE, "pg").await.unwrap();
     assert_eq!(lease["metadata"]["labels"][names::labels::CLUSTER], "pg");
     assert!(lease["metadata"]["ownerReferences"].is_null(), "the restored Lease outlives the cluster too");
-    // The operator emptied the EndpointSlices when `listen` changed the pods' addresses, and no fake agent
-    // runs to fill them again (K3).
+    // `listen` changed the pods' addresses, so the operator emptied the EndpointSlices (K3). The fake agents
+    // are stopped and do not fill the slices again, so the cluster reports `RoutePending`.
     world.wait_for_condition("pg", "Ready", "False", &["RoutePending", "pg-0 leads in epoch 1"]).await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>();
     let events = events.list(&ListParams::default()).await.unwrap().items;

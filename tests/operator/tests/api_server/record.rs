@@ -1,7 +1,7 @@
-//! A lost record is never replaced by an empty one while data may exist, because an empty record lets a
-//! member run initdb (K15, K20).
+//! The operator never replaces a lost record with an empty one while data may exist. An empty record would
+//! let a member run initdb (K15, K20).
 //!
-//! Fails if the operator always creates a missing record, even if data may exist.
+//! Fails if the operator creates a missing record although data may exist.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! A roll-out that halts at a bad template returns to the last good one until the spec changes (K12). When an
-//! operator with newer defaults takes over, a cluster keeps the defaults that it has. Only the PostgreSQL
-//! image is updated, when the maintenance windows allow it (K24).
+//! Tests roll-outs of a new pod template, and upgrades of the operator.
+//! - If a bad template halts a roll-out, the operator uses the last good template until the spec changes
+//!   (K12).
+//! - A newer operator does not apply its new defaults to an existing cluster. The exception is the PostgreSQL
+//!   image, which is updated when the maintenance windows allow it (K24).
 //!
 //! Fails if a halted roll-out keeps the bad template, or if merely upgrading the operator changes a cluster's
 //! major version or agent image.
@@ -86,13 +88,14 @@ async fn k12_a_bad_image_is_reverted_and_no_other_member_gets_it() {
     wait_until_all_run(&world, GOOD_IMAGE).await;
 }
 
-/// Fails if a pod that waits for a node counts as failed, or the roll-out does not continue on the new node.
+/// Fails if the operator treats a pod that waits for a node as failed. Also fails if the roll-out does not
+/// continue once the node exists.
 #[tokio::test]
 async fn k12_a_change_waits_for_an_autoscalers_node_and_goes_on_when_it_is_there() {
     let (world, _operator, _agents) = healthy_cluster("autoscaled", spec_with_instances(2)).await;
     let selector = json!({"pool": world.namespace});
     world.edit("pg", json!({"scheduling": {"nodeSelector": selector}})).await;
-    // The operator reports after half a minute what a pod waits for.
+    // After half a minute, the operator reports why a pod is waiting.
     wait::until_within(Duration::from_secs(120), "a member that waits for a node", async || {
         let (_, _, message) = world.condition("pg", "Degraded").await;
         let words = format!("pg-1 (waits for a node: {NO_NODE})");
@@ -162,14 +165,14 @@ async fn k24_another_operator_changes_no_cluster_at_rest() {
     let now = world.pod_uids("pg").await;
     assert_eq!(now, pods);
 
-    // An image in the spec takes precedence. Removing it restores the operator's default.
+    // An image in the spec overrides the operator's default. Removing it from the spec restores the default.
     world.edit("pg", json!({"image": "registry.test/own:1"})).await;
     wait_for_template_image(&world, "registry.test/own:1").await;
     world.edit("pg", json!({"image": null})).await;
     wait_for_template_image(&world, GOOD_IMAGE).await;
 }
 
-/// Fails if the operator takes the pinned images from the status, which members may write.
+/// Members may write the status. Fails if the operator takes the pods' images from `status.pinned`.
 #[tokio::test]
 async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     let (world, operator, _agents) = settled_cluster("status", minimal_spec(), 700).await;
@@ -193,15 +196,15 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
     .await;
 }
 
-/// Fails if the old image stays pinned, or the operator ignores the maintenance window or does not reconcile
-/// when it opens.
+/// Fails if the operator keeps the old image, ignores the maintenance window, or does not reconcile when the
+/// window opens.
 #[tokio::test]
 async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";
     let (world, operator, _agents) = settled_cluster("window", minimal_spec(), 700).await;
     operator.kill();
 
-    // Windows open at full minutes. Choose the next minute that leaves time for checks before it.
+    // A maintenance window opens on a full minute. Leave at least 20 s to check that the update waits.
     let now = jiff::Timestamp::now().as_second();
     let opens = jiff::Timestamp::from_second((now + 20).div_euclid(60) * 60 + 60).unwrap();
     let closes = opens + jiff::SignedDuration::from_mins(60);

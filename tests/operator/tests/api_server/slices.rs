@@ -1,8 +1,11 @@
-//! The operator empties an EndpointSlice whose pod is gone or has another address. It writes only if the
-//! slice is unchanged since it was read, and touches no other slice (K3).
+//! The operator empties an EndpointSlice whose pod is gone or has a new address. The write succeeds only if
+//! the slice has not changed since the operator read it. The operator leaves all other slices alone (K3).
 //!
-//! These tests fail if the operator replaces a slice without its `resourceVersion`, identifies a pod by name
-//! instead of UID, empties a correct slice, or does not delay its writes while the members elect a leader.
+//! These tests fail if the operator:
+//! - replaces a slice without sending its `resourceVersion`,
+//! - identifies a pod by name instead of UID,
+//! - empties a correct slice, or
+//! - does not delay its writes while the members elect a leader.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +62,7 @@ async fn members_choose_a_primary_before_the_operator_does_anything() {
     world.delete(&world::POD, "pg-0").await;
     world.edit("pg", json!({"postgres": {"parameters": {"work_mem": "8MB"}}})).await;
     wait_until_emptied(&world).await;
-    // A write is recorded when its response arrives, which may be after the test has seen its effect.
+    // `traffic` records a write when the response arrives. The test may see the empty slice before that.
     let first = wait::until("a recorded write", async || {
         let writes = operator.traffic.writes();
         writes.iter().find(|write| write.at > deleted).map(|write| write.at - deleted).ok_or("none")
@@ -71,7 +74,7 @@ async fn members_choose_a_primary_before_the_operator_does_anything() {
 #[tokio::test]
 async fn k3_a_slice_is_emptied_when_its_pod_gets_another_address() {
     let (world, _operator) = routed_cluster("recycled", 1).await;
-    // A restarted node keeps the pod's UID and gives it another address.
+    // After a restart of its node, a pod has the same UID but a new address.
     let other = json!({"podIP": "10.99.0.1", "podIPs": [{"ip": "10.99.0.1"}]});
     world.merge_status(&world::POD, "pg-0", &other).await.unwrap();
     wait_until_emptied(&world).await;
@@ -116,7 +119,7 @@ async fn k3_a_new_leader_s_slice_survives_an_operator_that_saw_the_old_one() {
         *method != http::Method::POST && path.ends_with("/endpointslices/pg-pgwrite-ipv4")
     };
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // Let a new leader write the slice just before the operator's write that would empty it.
+    // Just before the operator empties the slice, let a new leader write its own address into the slice.
     operator.traffic.before(which, move || async move {
         let cluster = agent.cluster("pg").await;
         let pod: Pod = agent.api().get("pg-1").await.unwrap();

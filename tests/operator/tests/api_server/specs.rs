@@ -1,7 +1,8 @@
-//! If the operator or Kubernetes refuses a spec, `SpecValid` says what to write instead, no object changes,
-//! and undoing the edit clears the condition. The end-to-end tests cover the refusals of the schema.
+//! If the operator or Kubernetes refuses a spec, no object changes, and the condition `SpecValid` tells the
+//! user what to write instead. Undoing the edit makes the condition true again. The end-to-end tests cover
+//! specs that the CRD schema refuses.
 //!
-//! Fails if a refusal is not reported, an object is written despite it, or the condition stays.
+//! Fails if a refusal is not reported, if a refused spec causes a write, or if `SpecValid` stays false.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use crate::operator_process::{TestOperator, defaults};
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-/// A field of the spec, a value for it, and parts of the message that refuses the value.
+/// A field of the spec, an invalid value for that field, and substrings of the expected error message.
 type Case = (&'static str, Value, &'static [&'static str]);
 
 fn refused_edits() -> Vec<Case> {
@@ -56,7 +57,7 @@ async fn a_refused_spec_changes_nothing_and_heals() {
         operator.wait_until_quiet(Duration::from_millis(500)).await;
         let mut after = dump(&world).await;
         after.remove("PostgresCluster/pg");
-        // Ignore the members' settings, because they contain the cluster's generation.
+        // Ignore the settings ConfigMap: it contains the cluster's generation, which every edit increases.
         let differs: Vec<String> = difference(&before, &after)
             .lines()
             .filter(|line| !line.starts_with("ConfigMap/pg-settings"))
@@ -74,7 +75,7 @@ async fn apply(world: &OperatorWorld, name: &str, spec: Value) -> kube::Result<(
     clusters.patch(name, &PatchParams::apply("kubectl"), &Patch::Apply(&manifest)).await.map(drop)
 }
 
-/// Fails if the schema requires quotes, or if a refusal names only one mistake at a time.
+/// Fails if numbers or booleans must be quoted, or if a refusal names only one mistake at a time.
 #[tokio::test]
 async fn values_need_no_quotes_and_all_wrong_parameters_are_reported_at_once() {
     let world = OperatorWorld::new("typing").await;
@@ -127,8 +128,8 @@ async fn a_template_that_kubernetes_refuses_is_reported_and_heals() {
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if the operator checks a new template by a dry run of the StatefulSet alone: Pod Security refuses
-/// only pods.
+/// Pod Security refuses pods, but not StatefulSets. So this test fails if the operator checks a new template
+/// only by a dry run of the StatefulSet.
 #[tokio::test]
 async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_deleted() {
     let (world, operator, _agents) = settled_cluster("security", spec_with_instances(2), 500).await;
@@ -144,7 +145,7 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     assert_eq!(world.pod_uids("pg").await, before, "no member is replaced");
-    // Once the user's template is removed, Pod Security admits the members' pods.
+    // Without the sidecar in `podTemplate`, Pod Security admits the members' pods.
     world.edit("pg", json!({"podTemplate": null, "resources": {"requests": {"cpu": "200m"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
     wait::until("two other pods", async || {
@@ -155,7 +156,8 @@ async fn k12_pods_that_pod_security_refuses_are_reported_before_a_member_is_dele
     world.wait_until_healthy("pg").await;
 }
 
-/// Fails if a replaced pod counts twice against the quota, or a missing pod is reported without the reason.
+/// Fails if a pod and its replacement both count against the quota. Also fails if the operator reports a
+/// missing pod without naming the quota as the reason.
 #[tokio::test]
 async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_member() {
     let (world, _operator, _agents) = healthy_cluster("quota", spec_with_instances(1)).await;
@@ -206,7 +208,7 @@ async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_optio
     strict.wait_until_quiet(Duration::from_millis(500)).await;
     let after = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
     assert_eq!(before["spec"], after["spec"]);
-    // The operator still reconciles everything but the template.
+    // The operator still applies every change except one to the pod template.
     world.edit("pg", json!({"instances": 3})).await;
     world.wait_until_healthy("pg").await;
     let grown = world.get(&world::STATEFUL_SET, "pg").await.unwrap();
@@ -238,7 +240,7 @@ async fn a_foreign_object_with_a_needed_name_is_reported_and_left_alone() {
     world.wait_for_condition("pg", "SpecValid", "False", &pieces).await;
     assert_eq!(world.get(&world::SERVICE, "orders").await.unwrap(), was);
     operator.kill();
-    // A new operator, which does not remember the refusal, comes to the same result.
+    // A new operator, which does not remember the refusal, must also leave the foreign Service alone.
     let _other = TestOperator::start(&world).await;
     world.edit("pg", json!({"services": {"write": {"name": "orders-write"}}})).await;
     world.wait_until_healthy("pg").await;
@@ -304,7 +306,7 @@ async fn renamed_services_leave_nothing_behind() {
     world.wait_until_healthy("pg").await;
 }
 
-/// The schema, the chart's policies and the operator must all accept these manifests.
+/// The CRD schema, the chart's admission policies and the operator must all accept the released manifests.
 #[tokio::test]
 async fn manifests_of_the_first_release_are_accepted() {
     let released = world::tree().join("tests/released/v1");
@@ -317,7 +319,7 @@ async fn manifests_of_the_first_release_are_accepted() {
         let _operator = TestOperator::start(&world).await;
         manifest["metadata"] = json!({"name": "pg"});
         manifest["status"] = json!({});
-        // One sample is paused, and names a PriorityClass that this API server lacks.
+        // One manifest is paused and names a PriorityClass that does not exist here. Undo both settings.
         manifest["spec"]["paused"] = json!(false);
         if let Some(scheduling) = manifest["spec"].get_mut("scheduling").and_then(Value::as_object_mut) {
             scheduling.remove("priorityClassName");

@@ -1,6 +1,6 @@
-//! The operator decides on a fresh read, because the object from a watch's cache may be stale.
+//! The operator reads a cluster again before reconciling it, because the watch's cached object may be stale.
 //!
-//! Fails if the operator reconciles the object that the watch delivered.
+//! Fails if the operator acts on the cached object.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ async fn an_old_object_from_the_cache_decides_nothing() {
     assert_eq!(traffic.writes().len(), writes, "nothing is written for a cluster that is gone");
     assert!(world.get(&world::STATEFUL_SET, "pg").await.is_none());
 
-    // A new cluster has the same name: new objects must belong to it, not to the cached one.
+    // Create a new cluster with the same name. New objects must belong to it, not to the cached cluster.
     let other = world.create("pg", spec_with_instances(2)).await;
     wait::until("the StatefulSet of the other", async || {
         reconcile_cached(&context, &old).await;

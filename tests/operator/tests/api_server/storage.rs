@@ -1,8 +1,8 @@
-//! To grow volumes, the operator patches the claims and recreates the StatefulSet without stopping its pods.
-//! It reports a storage class that does not allow expansion (K13).
+//! To grow volumes, the operator patches the PersistentVolumeClaims and recreates the StatefulSet without
+//! stopping its pods. If the storage class does not allow expansion, a condition says so (K13).
 //!
-//! These tests fail if the pods are deleted with the StatefulSet, the claim template keeps its size, or a
-//! refusal by the API server is only logged.
+//! These tests fail if the pods are deleted with the StatefulSet, or if the claim template keeps its old
+//! size. They also fail if the operator only logs that the API server refused to grow a claim.
 
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ async fn a_class_that_does_not_allow_growth_is_reported() {
     world.wait_for_condition("pg", "SpecValid", "False", &refusal).await;
     assert_eq!(world.condition("pg", "Ready").await.0, "True", "the cluster goes on");
     assert_eq!(world.pod_uids("pg").await, before);
-    // A cluster whose volumes cannot grow is still reconciled, so a deleted StatefulSet must be recreated.
-    // First wait until the operator has replaced the StatefulSet to give new members the new size.
+    // The operator must still reconcile this cluster, so it must recreate a deleted StatefulSet. Before
+    // deleting the StatefulSet, wait until the operator has replaced it to update the claim template.
     let set = wait::until("a claim template of the new size", async || {
         let set = world.get(&world::STATEFUL_SET, "pg").await.unwrap_or_default();
         let size = requested(&set["spec"]["volumeClaimTemplates"][0]).clone();

@@ -1,4 +1,5 @@
-//! A layer between an operator and the API server that logs writes, delays them or crashes the operator.
+//! A Tower layer between an operator and the API server. It records the operator's writes, and can delay a
+//! write or simulate a crash of the operator.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -40,7 +41,7 @@ struct TrafficState {
     hook: Option<(WriteFilter, Hook)>,
 }
 
-/// The traffic of one operator. After its crash, no request reaches the server and no response comes back.
+/// The API requests of one operator. After the simulated crash, all requests and responses are blocked.
 #[derive(Clone)]
 pub(crate) struct Traffic {
     state: Arc<Mutex<TrafficState>>,
@@ -48,7 +49,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// With `Some(n)`, the operator crashes at its nth write, which takes effect but gets no response.
+    /// If `writes` is `Some(n)`, the operator crashes at its nth write. That write takes effect, but the
+    /// operator gets no response.
     pub(crate) fn new(writes: Option<usize>) -> Self {
         let state = TrafficState { left: writes, ..TrafficState::default() };
         Self { state: Arc::new(Mutex::new(state)), crashed: watch::channel(writes == Some(0)).0 }
@@ -84,7 +86,7 @@ impl Traffic {
         if fits { state.hook.take().map(|(_, hook)| hook) } else { None }
     }
 
-    /// Records a write. Returns true if the operator crashes after it.
+    /// Records a write. Returns true if the operator must now crash.
     fn record_write(&self, method: Method, path: String) -> bool {
         let mut state = self.state.lock().unwrap();
         state.writes.push(RecordedWrite { method, path, at: Instant::now() });

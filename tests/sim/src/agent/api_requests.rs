@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(crate) fn handle_request(&mut self, m: usize, agent: u64, id: u64, sent: u64, request: AgentRequest) {
-        // Restoring the API server from a backup restarts it, so it forgets earlier requests.
+        // A restore from a backup restarts the API server, so requests sent before the restore are lost.
         if self.api.down || sent < self.api.restored_at {
             return;
         }
@@ -70,8 +70,8 @@ impl World {
             AgentRequest::Swap(swap) => {
                 let mut expected = swap.expect == self.api.name(self.api.version);
                 if !self.world_rules.snapshot_version {
-                    // Simulate a bug (patroni#3718): the agent sends the newest version that it has read,
-                    // instead of the version on which it based its decision.
+                    // Simulate a bug (patroni#3718). The agent sends the newest version of the record that it
+                    // has read, instead of the version on which it based its decision.
                     let known = self
                         .agent_mut(m, agent)
                         .and_then(|agent| agent.known.as_ref())
@@ -107,8 +107,8 @@ impl World {
                 Response::Route { route: self.api.route }
             }
             AgentRequest::Retract { boot } => {
-                // The route (the EndpointSlice of `pgwrite`) keeps its epoch, so an older leader still cannot
-                // overwrite it (S5).
+                // The route is the EndpointSlice of `pgwrite`. Emptying it keeps its epoch, so that a leader
+                // of an older epoch still cannot overwrite it (S5).
                 if let Some((epoch, _)) = self.api.route.filter(|(_, known)| *known == boot) {
                     self.api.route = Some((epoch, ha::Boot(0)));
                 }
@@ -133,11 +133,12 @@ impl World {
             Response::Hidden(why) => {
                 agent.hidden = Some(why);
                 agent.hidden_by = agent.hidden_by.max(id);
-                // Like the real driver, give up a swap of unknown outcome when there is no record.
+                // There is no record to show whether a pending swap succeeded. Drop the swap, as the real
+                // driver does.
                 agent.pending =
                     agent.pending.take().filter(|pending| pending.id != id && pending.id != Pending::UNKNOWN);
             }
-            // This read was sent before the one that found no record, so it is outdated.
+            // Ignore this outdated response: a later request has already found no readable record.
             Response::State { .. } if id < agent.hidden_by => {}
             Response::Refused { id } => {
                 agent.doing.remove(&ShortAct::Publish);
@@ -147,7 +148,7 @@ impl World {
             Response::State { record, version, route } => {
                 agent.hidden = None;
                 agent.route = Some(route);
-                // Settle a swap of unknown outcome: it took effect if the record read is the one it sent.
+                // Resolve a swap whose outcome is unknown. It succeeded if `record` equals the swap's record.
                 let resolved = agent.pending.as_ref().is_some_and(|pending| pending.id == Pending::UNKNOWN);
                 if resolved && let Some(pending) = agent.pending.take() {
                     let ours = *pending.swap.record == record && pending.swap.expect != name;
@@ -167,7 +168,8 @@ impl World {
                 }
             }
             Response::Conflict { record, version } => {
-                // The agent's own earlier write may be the cause, so the next read settles the outcome (§2).
+                // An earlier attempt of this same swap may have caused the conflict. So treat the outcome as
+                // unknown until the next read (§2).
                 agent.lose_outcome_of(id);
                 self.learn_record(m, life, &record, version, sent);
             }

@@ -11,13 +11,14 @@ impl World {
         let long = self.dice.millis(300, 12_000);
         let until = self.now + long;
         let what = self.dice.between(0, 3);
-        // Only quorum mode tolerates a clock that stops (§1.2).
+        // Only quorum mode tolerates a stopped clock, so never stop it in asynchronous mode (§1.2).
         let stands = what == 0 && self.dice.permille(400) && self.settings.mode == DurabilityMode::Quorum;
         self.say(|| {
             format!("FAULT pg-{m}: frozen ({what}, clock stands: {stands}) until {:.3}", seconds(until))
         });
         let Some(member) = self.members.get_mut(m) else { return };
-        // Never shorten a freeze that has already begun.
+        // If `what` is 1, only PostgreSQL freezes. If it is 2, only the agent freezes. Otherwise both do.
+        // `max` keeps an earlier freeze from being shortened.
         if what != 1 {
             member.agent_frozen = member.agent_frozen.max(until);
         }

@@ -1,4 +1,4 @@
-//! Ends single faults, and ends all of them when a simulation's period of faults is over.
+//! Ends individual faults. Also ends all faults at once when the fault phase of a simulation is over.
 
 use crate::api_server::Hidden;
 use crate::dice::{MS, SECOND};
@@ -24,10 +24,11 @@ pub enum Heal {
     Forced,
     /// A human restores the record.
     Record,
-    /// The operator's deadline for restoring a lost record has passed, so a human restores it if needed.
+    /// The operator's deadline for restoring a lost record has passed. If the record is still missing, a
+    /// human restores it.
     RecordIsBack,
-    /// The record names one life of the leader. A human checks whether that life has ended, and if so marks
-    /// it as stopped in the record.
+    /// A human checks whether the leader's life, as named in the record, has ended. If so, the human marks
+    /// that life as stopped in the record.
     Attest,
     /// The operator is back to a single process of the current version.
     Operators,
@@ -87,7 +88,8 @@ impl World {
                 let Some(pod) = member.pod.as_ref().filter(|pod| pod.boot.0 == boot) else { return };
                 let down = matches!(pod.state, PostgresState::Down);
                 let over = now.saturating_sub(pod.beat) > 30 * SECOND;
-                // The kubelet ends the pod when PID 1 exits, here a random time after PostgreSQL stops.
+                // The kubelet ends the pod when PID 1 exits. In this model, PID 1 exits at a random time
+                // after PostgreSQL has stopped.
                 if (down && self.dice.permille(150)) || over {
                     if !self.loses_claim(m) {
                         self.restart_pod(m, false);
@@ -131,7 +133,7 @@ impl World {
             member.full_until = 0;
             member.unanswered_until = 0;
             member.node_gone = None;
-            // Frozen processes resume through their own events, so only missing pods need a start.
+            // Start only the missing pods. Frozen processes resume when their `Event::Thaw` is due.
             if member.pod.is_none() {
                 self.later(SECOND, Event::PodStart { m });
             }

@@ -1,5 +1,5 @@
-//! Simulates what humans do: changes to the record and to the write route (the EndpointSlice of `pgwrite`),
-//! forced promotions, and repairs.
+//! Simulates what humans do. They change the record or the write route (the EndpointSlice of `pgwrite`),
+//! force promotions, and make repairs.
 
 use crate::api_server::Hidden;
 use crate::dice::SECOND;
@@ -14,8 +14,8 @@ impl World {
         self.lose_record(why);
     }
 
-    /// Makes the record unreadable until it is restored. A tampered record is restored by a human, a deleted
-    /// one usually by the operator, from the records that the members have stored.
+    /// Makes the record unreadable until it is restored. A human restores a tampered record. The operator
+    /// usually restores a deleted record, from the versions that the members have stored.
     pub(crate) fn lose_record(&mut self, why: Hidden) {
         if self.api.record.leader.is_none() {
             return;
@@ -52,7 +52,7 @@ impl World {
         self.later(until, Event::Heal(Heal::Forced));
     }
 
-    /// All members but one fail or are cut off for a while, and a human forces that one to lead.
+    /// For a while, all members but one are down or cut off. A human forces the remaining member to lead.
     fn leave_one_member(&mut self) {
         let left = self.any_member();
         let cut = self.dice.permille(300);
@@ -63,7 +63,7 @@ impl World {
         });
         let leader = self.leader();
         for m in (0..self.member_count()).filter(|m| *m != left) {
-            // Sometimes a second standby survives, which may have a shorter log.
+            // Sometimes spare another standby, whose WAL may be shorter than that of `left`.
             if Some(m) != leader && self.dice.permille(300) {
                 continue;
             }
@@ -115,8 +115,8 @@ impl World {
                     .is_some_and(|(old, _)| old.is_older_than(now) && (old.epoch == now.epoch) == same_epoch)
             })
             .collect();
-        // Restore only if every member has seen the newest record. Otherwise a member could not notice the
-        // restore, and no protocol survives that.
+        // Restore only if every member has seen the newest record. Any other member could not tell that the
+        // restored record is old, and no protocol is safe in that case.
         let seen = self
             .members
             .iter()
@@ -150,9 +150,10 @@ impl World {
         }
     }
 
-    /// A human confirms that the recorded leader's old process has ended. After the pod has moved to another
-    /// node, only a human can know this (§2). The human confirms only if the volume holds every commit. If too
-    /// few members have intact data for an election, the human also forces the leader to lead again.
+    /// A human confirms that the leader's old process has ended. If the pod has moved to another node, only a
+    /// human can know that the process is gone (§2). The human confirms only if the leader's volume holds
+    /// every commit. If too few members have intact data for an election, the human also forces the leader to
+    /// lead again.
     pub(crate) fn attest(&mut self) {
         let Some(leader) = self.api.record.leader.clone() else { return };
         let runs = self.members.iter().any(|member| {

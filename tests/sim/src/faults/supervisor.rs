@@ -1,8 +1,8 @@
-//! Simulates a hanging supervisor (PID 1). While it hangs, it does not restart a dead agent, and does not
-//! kill PostgreSQL when the agent falls silent.
+//! Simulates a hanging supervisor (PID 1). A hanging supervisor neither restarts a dead agent nor kills
+//! PostgreSQL when the agent stops responding.
 //!
-//! The kubelet is then the last layer that can stop a primary. Its liveness probe asks PID 1 itself, and
-//! after about six seconds without an answer it restarts the container with all its processes (§5, I15).
+//! Only the kubelet can then stop a primary. Its liveness probe goes to PID 1. After about six seconds
+//! without an answer, the kubelet restarts the container, which kills all processes in it (§5, I15).
 
 use crate::dice::SECOND;
 use crate::event::Event;
@@ -12,7 +12,7 @@ use crate::world::World;
 pub(crate) const LIVENESS_TIMEOUT: u64 = 6 * SECOND + SECOND / 2;
 
 impl World {
-    /// Makes PID 1 hang. Sometimes the agent dies, too, or the member is cut off.
+    /// Makes PID 1 hang. Sometimes also kills the agent, or cuts the member off from peers and API server.
     pub(super) fn hang_supervisor(&mut self, m: usize) {
         let long = self.dice.millis(500, 30_000);
         let (agent, cut) = (self.dice.permille(500), self.dice.permille(500));
@@ -37,7 +37,7 @@ impl World {
         self.later(probed, Event::Probed { m, pod });
     }
 
-    /// The kubelet's last probe: restarts the container if PID 1 still hangs.
+    /// Runs the last liveness probe before the kubelet gives up. Restarts the container if PID 1 still hangs.
     pub(crate) fn check_liveness(&mut self, m: usize, pod: u64) {
         let now = self.now;
         let hangs = self.members.get(m).is_some_and(|member| {

@@ -1,10 +1,15 @@
 //! Faults that wait for a rare event, such as a step of a promotion or a swap that has just taken effect.
 //!
-//! Such an event opens a window of milliseconds. A random fault hits it in one seed of a thousand, a
-//! triggered fault in most seeds. A triggered fault does only what could also happen by chance: a crash, a
-//! cut connection, or a lost or late response. `mutation.rs` lists the safety rules that matter only in such
-//! windows. A "win" is the swap by which an elected member becomes the leader. The "lease" is the time for
-//! which a leader in asynchronous mode may serve after it has renewed the record.
+//! Some safety rules matter only for a few milliseconds after such an event; `mutation.rs` lists the rules. A
+//! random fault hits that window in one seed of a thousand, but a triggered fault hits it in most seeds. A
+//! triggered fault does only what could also happen by chance: a crash, a cut connection, or a lost or late
+//! response.
+//!
+//! Terms in this file:
+//! - A *win* is the swap by which an elected member becomes the leader.
+//! - The *lease* is the time for which a leader in asynchronous mode may serve after renewing the record.
+//! - To *widen* is to add an electorate to the record. To *narrow* is to remove the older electorates.
+//! - *acks* is the number of standbys that must acknowledge a commit.
 
 use ha::{DurabilityMode, Purpose};
 
@@ -15,16 +20,17 @@ use crate::faults::Heal;
 use crate::member::Member;
 use crate::world::World;
 
-/// The event that triggers a fault. Where a variant says "will", it describes the fault that follows.
+/// The event that triggers a fault. In the comments below, "will" introduces the fault itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Moment {
-    /// A promotion has written history files, signaled PostgreSQL, removed the signal file, or left recovery.
+    /// A promotion has finished one of its steps: writing history files, signaling PostgreSQL, removing
+    /// `standby.signal`, or leaving recovery.
     Step,
     /// A win took effect, and the winner will not get the response.
     Won,
-    /// A win took effect, and the winner will lose its power.
+    /// A win took effect, and the winner's node will lose power.
     Elected,
-    /// A new leader committed its epoch by recording `fence_xid`.
+    /// A new leader has opened its gate and committed its epoch, by writing `fence_xid` to the record.
     Committed,
     /// A lease was renewed, and its holder will crash.
     Renewed,
@@ -34,47 +40,49 @@ pub(crate) enum Moment {
     Forgotten,
     /// An electorate was added to the record ("widened").
     Widened,
-    /// An electorate was widened because a user changed the number of acks, and the user will undo that.
+    /// An electorate was added because a user changed the number of acks. The user will undo the change.
     Turned,
     /// An electorate gained a member that will lose its node.
     Joined,
     /// The record was written, and will be deleted before its writer gets the response.
     Deleted,
-    /// The old electorates were removed from the record before the leader had saved the new one to its disk.
+    /// The old electorates were removed from the record before the leader had stored the new one on disk.
     Narrowed,
-    /// An electorate was widened. Only the leader will learn of it, and will be slow to save it to disk.
+    /// An electorate was added. Only the leader will see the new record, and its disk will be slow.
     Unkept,
     /// A deleted record was restored, and the only two members with the latest commits will lose power.
     Restored(usize, usize),
 }
 
-/// An armed fault: how many more times it fires, and its own random generator.
+/// A fault that waits for its event: how many more times it may fire, and its own random generator.
 #[derive(Debug)]
 pub(crate) struct Trigger {
     left: u64,
     dice: Dice,
 }
 
-/// A later part of a fault.
+/// A later step of a fault that has several steps.
 #[derive(Debug, Clone, Copy)]
 pub enum FollowUp {
-    /// The agent is killed, and cannot reach the API server when it starts again.
+    /// The agent is killed, and the member is cut off from the API server for a while.
     Agent(usize),
     /// The API server answers again, and this member's agent reads the record at once.
     ApiBack(usize),
-    /// The agent is killed, sometimes with PostgreSQL. The new agent reads the record once and is cut off.
+    /// The agent is killed, and sometimes PostgreSQL too. The new agent reads the record once, and is then
+    /// cut off from its peers and the API server.
     Forgets(usize),
-    /// The operator's view becomes stale for a while.
+    /// The operator's view of the cluster is not updated for a while.
     Behind,
     Node(usize),
     Deleted,
-    /// The recorded leader loses its power.
+    /// The leader's node loses power.
     Leader,
-    /// A member loses its power.
+    /// This member's node loses power.
     Dies(usize),
-    /// Of all members, only the given standby (second field) still reaches the given leader (first field).
+    /// The leader (first field) is cut off from all members except one standby (second field).
     OneIsHeard(usize, usize),
-    /// The record is deleted and all agents restart. Only the given leader and standby have all commits.
+    /// The record is deleted and all agents restart. Only the leader (first field) and one standby (second
+    /// field) have all commits.
     Forgotten(usize, usize),
     /// Only two members are left, and a human forces the first of them to lead.
     TwoLeft(usize, usize),
@@ -93,20 +101,20 @@ impl World {
         self.fail_leader();
     }
 
-    /// Delays the response to the next winner, which still sees its win through the watch.
+    /// Withholds the response to the next win. The winner still sees the new record through its watch.
     pub(super) fn delay_answer_to_winner(&mut self) {
         self.arm_trigger(Moment::Won, 1);
         self.fail_leader();
     }
 
-    /// Deletes the record right after it was written, most often by a winner.
+    /// Deletes the record right after a write. Most often, that write is a win.
     pub(super) fn delete_written_record(&mut self) {
         let times = self.dice.between(1, 2);
         self.arm_trigger(Moment::Deleted, times);
         self.fail_leader();
     }
 
-    /// Makes the leader fail, so that another member is elected.
+    /// In three cases out of four, makes the leader fail, so that another member is elected.
     fn fail_leader(&mut self) {
         let Some(leader) = self.leader().filter(|leader| *leader < self.member_count()) else { return };
         match self.dice.between(0, 3) {
@@ -134,7 +142,7 @@ impl World {
     }
 
     /// Hides the lease renewals from one standby by cutting it off from the leader and the API server. Once
-    /// it has sealed itself, `on_seal` gives it the API server back and cuts off the leader.
+    /// the standby has sealed itself, `on_seal` reconnects it to the API server and cuts off the leader.
     pub(super) fn hide_lease_from_standby(&mut self) {
         let blind = self.any_member();
         let Some(leader) = self.leader().filter(|leader| *leader != blind) else { return };
@@ -147,7 +155,7 @@ impl World {
         self.net.cut_both(blind, leader);
     }
 
-    /// Kills the leader's agent after an electorate change, before it has saved the newest record to disk.
+    /// Kills the leader's agent after an electorate change, before the new record is stored on disk.
     pub(super) fn interrupt_electorate_change(&mut self) {
         let times = self.dice.between(1, 3);
         self.arm_trigger(Moment::Widened, times);
@@ -162,8 +170,8 @@ impl World {
         }
     }
 
-    /// Keeps a member down until no electorate names it, and then stops updates to the operator's view of the
-    /// cluster. The member rejoins an electorate and then loses its node.
+    /// Keeps member `m` down until it is in no electorate, and then freezes the operator's view of the
+    /// cluster. The member then restarts, rejoins an electorate, and loses its node.
     pub(super) fn lose_joined_member(&mut self, m: usize) {
         if self.member_count() < 3 || self.leader() == Some(m) {
             return;
@@ -194,7 +202,7 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::Leader });
     }
 
-    /// Lets one standby fall behind. Returns the delay until the next part of the fault.
+    /// Slows the link from `leader` to the standby `less`. Returns the delay until the fault's next step.
     fn slow_down(&mut self, leader: usize, less: usize) -> u64 {
         let slow = self.dice.between(300, 2_000);
         self.say(|| format!("FAULT pg-{leader} to pg-{less}: {slow} ms slower"));
@@ -204,8 +212,8 @@ impl World {
         self.dice.millis(100, 1_500)
     }
 
-    /// Leaves two members, one of which lags. A human forces the up-to-date member to lead, and that member
-    /// loses power right after its win.
+    /// Takes down all members but two, one of which lags. A human forces the up-to-date member to lead, and
+    /// that member loses power right after its win.
     pub(super) fn leave_two_members(&mut self) {
         let (left, less) = (self.any_member(), self.any_member());
         let Some(leader) = self.leader().filter(|leader| *leader != left && *leader != less) else { return };
@@ -221,8 +229,8 @@ impl World {
         self.later(when, Event::FollowUp { part: FollowUp::TwoLeft(left, less) });
     }
 
-    /// Whether a trigger for this event fires. If so, all random numbers come from the trigger's own
-    /// generator until [`World::restore_dice`] is called.
+    /// Returns whether a fault is waiting for `moment` and fires now. If so, all random numbers come from the
+    /// trigger's own generator until [`World::restore_dice`] is called.
     pub(super) fn fires_trigger(&mut self, moment: Moment, permille: u64) -> bool {
         if self.calm {
             return false;
@@ -258,8 +266,8 @@ impl World {
         self.restore_dice(Moment::Step);
     }
 
-    /// Cuts this member off from its peers and the API server. The cut starts in `from` nanoseconds and lasts
-    /// at most `most` milliseconds.
+    /// Cuts this member off from its peers and the API server. The cut starts after `from` nanoseconds and
+    /// lasts up to `most` milliseconds.
     fn cut_off(&mut self, m: usize, from: u64, most: u64) {
         let until = from + self.dice.millis(1_500, most);
         self.later(from, Event::Cut { m });
@@ -289,7 +297,7 @@ impl World {
             self.cut_power(m);
             self.restore_dice(Moment::Elected);
         } else if self.fires_trigger(Moment::Won, 800) {
-            // Answer again at about two seconds, when the agent stops waiting and reads the record.
+            // Resume responses after about 2 s, when the agent's request times out and it reads the record.
             let back = self.dice.millis(1_980, 2_150);
             self.say(|| format!("FAULT pg-{m}: its questions to the API server are not answered"));
             self.api.deaf.insert(m, self.now + back);
@@ -328,7 +336,8 @@ impl World {
         None
     }
 
-    /// Called when a member learns that its renewal succeeded. Cuts it off if a fault delayed the response.
+    /// Called when a member learns that it has renewed its lease. If a fault delayed that news, cuts the
+    /// member off.
     pub(crate) fn on_late_answer(&mut self, m: usize) {
         if self.api.deaf.remove(&m).is_some() && !self.calm {
             self.cut_off_for_long(m);
@@ -497,9 +506,10 @@ impl World {
         answered
     }
 
-    /// Called when this member has sealed itself. If lease renewals were hidden from it, the leader is cut
-    /// off now. If it still awaits the response to its win, the API server goes down until the member stops
-    /// waiting, so that no other member wins first.
+    /// Called when member `m` has sealed itself. Continues two faults:
+    /// - If the lease renewals were hidden from `m`, the leader is cut off now.
+    /// - If `m` still awaits the response to its win, the API server goes down until `m` stops waiting. This
+    ///   keeps other members from winning meanwhile.
     pub(crate) fn on_seal(&mut self, m: usize) {
         if self.blind == Some(m) && !self.calm {
             self.blind = None;
