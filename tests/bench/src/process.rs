@@ -56,8 +56,8 @@ pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     ticks(&text).and_then(|ticks| TICK.checked_mul(ticks)).context("a line of times that has none")
 }
 
-/// Sums `utime` and `stime`. Fields are counted from the last `)`, because the process name may contain any
-/// character.
+/// Sums the fields `utime` and `stime` of `/proc/<pid>/stat`. Fields are counted from the last `)`, which
+/// ends the process name, because that name may contain spaces and parentheses.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());

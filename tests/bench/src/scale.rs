@@ -1,14 +1,14 @@
 //! Measures the operator's resource usage with 1, 20 and 200 clusters, and how soon an edit takes effect.
 //!
-//! The release build of the operator runs with the chart's arguments and rights, against a real etcd, API
-//! server and controller manager without nodes. [`stand_ins`] simulates the agents. Each repetition starts a
-//! new operator process and measures:
+//! The operator's release build runs with the arguments and permissions from the Helm chart. It uses a real
+//! etcd, API server and controller manager. There are no nodes, so [`stand_ins`] simulates the agents. Each
+//! repetition starts a new operator process and measures:
 //!
-//! - the time until it leads, and until it has applied the last object of the last cluster;
-//! - memory, CPU time and requests while the only change is each Lease's renewal every ten seconds;
-//! - the time from the edit of a parameter until the agents' ConfigMap has it, for one edit at a time.
+//! - the time until the operator wins its own leader election, and until it has applied all objects;
+//! - memory, CPU time and API requests in an *idle period*, in which nothing changes but Lease renewals;
+//! - the time until an edited PostgreSQL parameter reaches the agents' ConfigMap, for one edit at a time.
 //!
-//! Targets with 200 clusters: under 60 MiB of resident memory, and an edit in the ConfigMap within a second.
+//! The goals with 200 clusters are under 60 MiB of resident memory, and at most one second per edit.
 
 mod edits;
 mod operator;
@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
     /// The numbers of clusters to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 20, 200], value_parser = clap::value_parser!(u32).range(1..=2000))]
     clusters: Vec<u32>,
-    /// The repetitions for each number of clusters. Each starts a new operator process.
+    /// The number of repetitions for each number of clusters. Each repetition starts a new operator process.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     reps: u32,
     /// How many edits each repetition makes.
@@ -46,13 +46,13 @@ pub(crate) struct Arguments {
     /// ten minutes.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=7200))]
     rest: u64,
-    /// Members of each cluster.
+    /// The number of members in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     instances: u32,
     /// The file to which the results are appended as JSON lines.
     #[arg(long, default_value = "target/bench/scale.jsonl")]
     out: PathBuf,
-    /// Only print the table of the results in the file.
+    /// Do not measure. Print a table of the results that are already in the --out file.
     #[arg(long)]
     table: bool,
     /// The path of the operator's binary.
@@ -60,7 +60,7 @@ pub(crate) struct Arguments {
     operator: Option<PathBuf>,
 }
 
-/// Measures, then prints the table of all results in the file.
+/// Runs the benchmark, then prints a table of all results in the `--out` file.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     // Open the file first: its path may be relative, and `measure` changes the working directory.
     let mut lines = ResultsFile::open(&arguments.out)?;
@@ -90,7 +90,7 @@ async fn measure(arguments: &Arguments, lines: &mut ResultsFile) -> Result<()> {
     }
     let program = arguments.operator.as_deref().context("no operator; run `cargo xtask bench scale`")?;
     let program = std::path::absolute(program).context("make the operator's path absolute")?;
-    // The paths of CRDs and charts are relative to a package's directory.
+    // `OperatorWorld` finds the CRDs and charts under `../..`, so it must run in a crate's directory.
     std::env::set_current_dir("tests/bench").context("this is not the root of the tree")?;
     let world = OperatorWorld::new("scale").await;
     ensure_no_clusters(&world).await?;
@@ -118,7 +118,7 @@ async fn grow(installation: &OperatorLauncher, stand_ins: &mut StandIns, size: u
     operator.end().await
 }
 
-/// The operator watches all namespaces, so any other cluster would distort the result.
+/// The operator watches all namespaces, so a cluster that already exists would distort the results.
 async fn ensure_no_clusters(world: &OperatorWorld) -> Result<()> {
     let all = Api::<api::PostgresCluster>::all(world.calls.client().clone());
     let existing = all.list(&ListParams::default()).await.context("list clusters")?;

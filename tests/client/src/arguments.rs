@@ -1,4 +1,4 @@
-//! The subcommands of the client, and the parsers for values that several of them take.
+//! The subcommands of the test client, and the argument parsers that they share.
 
 pub(crate) mod check;
 mod connect;
@@ -19,7 +19,8 @@ pub(crate) enum ClientCommand {
     Write(Box<write::WriteArguments>),
     /// Queries the database periodically, and logs which server answers.
     Read(read::ReadArguments),
-    /// Compares logs with the database. Exits with 1 on a violated guarantee, with 2 if it cannot check.
+    /// Compares logs with the database. Exits with 1 if a guarantee is violated, and with 2 if the check
+    /// cannot run.
     Check(check::CheckArguments),
     /// Prints a summary of one log.
     Summary(check::SummaryArguments),
@@ -48,7 +49,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Names of tables and writers become part of SQL and of file names, so only plain ones are allowed.
+/// Accepts only simple names, because the names of tables and writers become part of SQL and of file names.
 fn identifier(text: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let first = text.chars().next().is_some_and(|c| c.is_ascii_lowercase());

@@ -1,5 +1,5 @@
-//! The content of the log that each writer of the test client keeps: the writer's identity, and each attempt
-//! with its times and its outcome.
+//! The content of a writer's log in the test client. A log holds the writer's identity, and the times and
+//! outcome of each attempt to write.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,9 +15,9 @@ pub(crate) struct LoggedAttempt {
     /// The attempt's number, from 1.
     pub(crate) n: i64,
     pub(crate) outcome: AttemptOutcome,
-    /// When the attempt began, in microseconds since 1970 by [`clock::now`].
+    /// When the attempt began, according to [`clock::now`] (microseconds since 1970).
     pub(crate) began: u64,
-    /// When the outcome was known, by the same clock.
+    /// When the outcome was known, according to [`clock::now`].
     pub(crate) ended: u64,
     /// The wall-clock time when the outcome was known, in microseconds since 1970.
     #[serde(default)]
@@ -33,7 +33,7 @@ pub(crate) struct LoggedAttempt {
     /// For a reader: whether the server was in recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) in_recovery: Option<bool>,
-    /// For an append: the acknowledged position in the list.
+    /// For an append to a list: the position that the server returned for the new entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<i64>,
     /// The SQLSTATE of a failure.
@@ -46,7 +46,7 @@ pub(crate) struct LoggedAttempt {
 /// The details that the server returns with an acknowledgment. [`LoggedAttempt`] describes the fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ServerReply {
-    /// `None` over a Unix socket.
+    /// The server's address. `None` if the client is connected over a Unix socket.
     pub(crate) server: Option<IpAddr>,
     pub(crate) port: Option<u16>,
     pub(crate) timeline: Option<u32>,
@@ -94,11 +94,12 @@ pub(crate) struct WriterIdentity {
     pub(crate) writer: String,
     pub(crate) mode: ConnectionMode,
     pub(crate) host: String,
-    /// The table of [`Workload::Rows`]. The other workloads' tables have this name as their prefix.
+    /// The table that [`Workload::Rows`] writes to. The names of the other workloads' tables start with this
+    /// name.
     pub(crate) table: String,
     #[serde(default)]
     pub(crate) workload: Workload,
-    /// The number of accounts or lists.
+    /// The number of accounts for [`Workload::Transfers`], or of lists for [`Workload::Appends`]. Else 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) size: i32,
 }
@@ -116,7 +117,7 @@ pub(crate) enum ConnectionMode {
     Fresh,
     /// One connection, which is replaced only after a failure.
     Kept,
-    /// One connection, which always reconnects to the first address that the host name resolved to.
+    /// Like `Kept`, but the host name is resolved only once, so the writer reconnects to the same address.
     Pinned,
     /// A reader with a new connection for each query.
     Read,
@@ -140,7 +141,7 @@ pub(crate) enum Workload {
     /// Single rows.
     #[default]
     Rows,
-    /// Transfers between accounts, whose total stays constant.
+    /// Transfers of money between accounts. The sum of all balances stays constant.
     Transfers,
     /// Appends to lists.
     Appends,

@@ -1,10 +1,11 @@
 //! The two clocks that timestamp every line of a log.
 //!
-//! `now` is steady: it reads the wall clock once and then adds the elapsed monotonic time, so a step of the
-//! wall clock cannot create or hide a pause between two logged writes. `wall` reads the wall clock directly.
-//! An [`Anchor`] records the wall and monotonic clocks at the start of a process. It aligns the logs of
-//! processes on one machine exactly (unless the machine was rebooted), even if the wall clock was stepped
-//! between their starts.
+//! - [`wall`] reads the wall clock directly.
+//! - [`now`] reads the wall clock once and then adds the elapsed monotonic time. A step of the wall clock
+//!   therefore cannot create or hide a pause between two logged writes.
+//!
+//! If the wall clock is stepped between the starts of two processes, their `now` values differ by that step.
+//! Each log holds an [`Anchor`] to correct this. The correction works only within one boot of one machine.
 
 use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 static START: OnceLock<Anchor> = OnceLock::new();
 
-/// The readings of both clocks when a process first asked for the time.
+/// The readings of the monotonic clock and the wall clock when a process first asked for the time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Anchor {
     /// The kernel's boot ID; empty if it is unknown.
@@ -26,8 +27,8 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// The microseconds to add to timestamps based on `self` to align them with `other`. `None` if
-    /// the boot IDs differ or are unknown, because the monotonic clocks are then not comparable.
+    /// The microseconds to add to a timestamp of `self`'s process to convert it to the clock of `other`'s
+    /// process. `None` if the boot IDs differ or are unknown: the monotonic clocks are then not comparable.
     pub(crate) fn shift_to(&self, other: &Self) -> Option<i64> {
         if self.boot.is_empty() || self.boot != other.boot {
             return None;
@@ -71,7 +72,7 @@ mod tests {
     fn a_step_of_the_wall_clock_between_two_starts_is_compensated() {
         let anchor = |boot: &str, monotonic, wall| Anchor { boot: boot.to_owned(), monotonic, wall };
         let first = anchor("b", 1_000_000, 9_000_000);
-        // This process starts two seconds later, after the wall clock was set back by five seconds.
+        // The second process starts two seconds later. Meanwhile the wall clock was set back by five seconds.
         let second = anchor("b", 3_000_000, 6_000_000);
         assert_eq!(first.shift_to(&first), Some(0));
         assert_eq!(second.shift_to(&first), Some(5_000_000));

@@ -1,12 +1,16 @@
-//! The HTTP endpoints by which a test controls a running client, through the pod proxy of the API server.
+//! The HTTP endpoints of a running test client. Tests call them through the pod proxy of the API server.
 //!
-//! - `/healthz`, `/summary?from=&to=` (microseconds since 1970), `/stop` (waits for the last attempt).
+//! - `/healthz` answers while the client runs.
+//! - `/summary?from=&to=` returns the statistics of each log. Times are microseconds since 1970.
+//! - `/stop` stops all writers and waits for their last attempts.
 //! - `/report?host=&with=&earlier=yes&format=text` checks all logs against the database. `host` overrides
 //!   the database's host. `with` lists the addresses of other clients whose logs are checked too. `earlier`
 //!   adds this client's logs from before a restart.
-//! - `/observed?from=&to=` returns the observations of each member.
-//! - `/ask?host=&at=` returns which server answers at this host or address, and whether it is in recovery.
-//! - `/log` returns all logs, `?workload=` those of one workload, and `?workload=any` all but the observers'.
+//! - `/observed?from=&to=` returns the results of polling each member.
+//! - `/ask?host=&at=` returns which server answers at `host`, and whether it is in recovery. `at` gives the
+//!   IP address of `host`, which is then not resolved.
+//! - `/log` returns all logs. `?workload=NAME` selects one workload. `?workload=any` selects the logs of all
+//!   writers and readers, without those of observers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -178,7 +182,7 @@ impl Control {
         self.wait_for_logs().await
     }
 
-    /// Summarizes the attempts that ended between these times, without querying the database.
+    /// Summarizes the attempts that ended between `from` and `to`, without querying the database.
     pub(crate) fn summaries(&self, from: Option<u64>, to: Option<u64>) -> Vec<Summary> {
         let summary = |journal: &Arc<Journal>| {
             let until = to.unwrap_or(u64::MAX).min(journal.ended().unwrap_or_else(clock::now));
@@ -197,13 +201,13 @@ impl Control {
         let connector = through.as_ref().unwrap_or(&self.connector);
         let log = |journal: &Arc<Journal>| (journal.log(), journal.ended().unwrap_or_else(clock::now));
         let mut journals: Vec<(WriterLog, u64)> = self.journals.iter().map(log).collect();
-        // Logs of one process share a clock, so they have no skew.
+        // Without `others`, all logs come from this process and share its clock, so there is no skew.
         let skew = if others.is_empty() { 0 } else { SKEW };
         journals.extend(others.into_iter().map(with_end_time));
         Logs::new(journals, self.observed(None, None), skew).judge(connector).await
     }
 
-    /// Waits until every log is finished. The deadline allows for the timeouts of one last attempt.
+    /// Waits until every log is finished. The deadline leaves enough time for one last attempt to time out.
     async fn wait_for_logs(&self) -> Result<()> {
         let SessionTimeouts { connect, statement } = self.connector.timeouts;
         let longest_attempt = connect + statement * MAX_STATEMENTS_PER_ATTEMPT;

@@ -1,7 +1,8 @@
-//! The log of one writer or reader: one JSON line per attempt, handed to the kernel before the next attempt.
+//! The log of one writer or reader. Each attempt becomes one JSON line as soon as its outcome is known.
 //!
-//! A written line survives a crash of this process. [`SyncPolicy::Each`] and [`SyncPolicy::Every`] also
-//! protect it from a crash of the machine. An incomplete last line is ignored.
+//! Lines are not buffered, so they survive a crash of this process. [`SyncPolicy::Each`] and
+//! [`SyncPolicy::Every`] also protect them from a crash of the machine. When a log is read, an incomplete
+//! last line is ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -22,7 +23,7 @@ pub(crate) enum SyncPolicy {
     Kernel,
     /// After every line.
     Each,
-    /// When a line is written and at least this much time has passed since the last flush.
+    /// After a line is written, if at least this much time has passed since the last flush.
     Every(Duration),
 }
 
@@ -65,7 +66,7 @@ impl JsonLinesFile {
         Ok(lines)
     }
 
-    /// Appends a line. The kernel has the line when this returns.
+    /// Appends a line without buffering it in this process.
     pub(crate) fn add<L: Serialize>(&mut self, line: &L) -> Result<()> {
         let mut line = serde_json::to_vec(line)?;
         line.push(b'\n');
@@ -78,7 +79,7 @@ impl JsonLinesFile {
         if due { self.sync() } else { Ok(()) }
     }
 
-    /// Flushes the file to stable storage, except with [`SyncPolicy::Kernel`].
+    /// Flushes the file to stable storage, unless the policy is [`SyncPolicy::Kernel`].
     pub(crate) fn sync(&mut self) -> Result<()> {
         if self.durability != SyncPolicy::Kernel {
             self.file.sync_data().with_context(|| format!("flush {}", self.path.display()))?;
@@ -154,7 +155,7 @@ impl Journal {
         Ok(logs)
     }
 
-    /// Appends an attempt. The kernel has the line when this returns.
+    /// Appends an attempt, without buffering its line in this process.
     pub(crate) fn add(&self, attempt: LoggedAttempt) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         state.lines.add(&attempt)?;
@@ -173,7 +174,7 @@ impl Journal {
         self.state.lock().ok().and_then(|state| state.ended)
     }
 
-    /// Calls `read` with all attempts so far, without copying them. The writer is blocked meanwhile.
+    /// Calls `read` with all attempts so far, without copying them. [`Self::add`] blocks during the call.
     pub(crate) fn with_attempts<T>(&self, read: impl FnOnce(&[LoggedAttempt]) -> T) -> T {
         match self.state.lock() {
             Ok(state) => read(&state.attempts),

@@ -1,9 +1,9 @@
-//! Makes logins cheap for a client that shares a machine with the database that it measures.
+//! Reduces the CPU cost of logins, for a test client that runs on the same machine as the database.
 //!
-//! A SCRAM login costs the client 4096 rounds of hashing, or ten milliseconds on a small machine. Real
-//! applications spend that time on their own machines. Here it would take CPU time from the database,
-//! especially when all clients reconnect at once. So the same password is stored again with one round, which
-//! is acceptable only for a disposable database.
+//! A SCRAM login costs the client 4096 rounds of hashing, about ten milliseconds on a small machine. Real
+//! applications spend that time on their own machines. The test client would take it from the database,
+//! especially when all clients reconnect at once. So this module stores the same password again, hashed with
+//! only one round. Such a weak hash is acceptable only for a disposable database.
 
 use anyhow::{Context, Result};
 use base64::Engine as _;
@@ -22,8 +22,8 @@ pub(crate) async fn make_cheap(connector: &Connector) -> Result<()> {
     stored.map_err(|failure| anyhow::anyhow!("store the password again: {failure:?}"))
 }
 
-/// Computes the SCRAM verifier (RFC 5803) with one round. The password is not normalized, because our
-/// passwords are alphanumeric.
+/// Computes the SCRAM verifier (RFC 5803) with one round of hashing. It skips SCRAM's Unicode normalization
+/// of the password, because our passwords are alphanumeric.
 fn verifier(password: &[u8], salt: &[u8]) -> String {
     let mac = |key: &[u8], data: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data);
     let salted = mac(password, &[salt, &1_u32.to_be_bytes()].concat());

@@ -4,7 +4,7 @@
 //! Each write attempt has one of three outcomes. An `ok` write must be in the database exactly once, an
 //! `error` write must be absent, and an `unknown` write may be present or absent. The client must never count
 //! an unknown outcome as `ok` or `error` (see the tests in `outcome.rs` and `real.rs`). It must never lose an
-//! outcome either, so `journal` writes each line at once.
+//! outcome either, so the `journal` module writes each outcome to the log file immediately.
 
 mod arguments;
 mod attempt;

@@ -1,8 +1,8 @@
 //! Polls one member, and logs whether its port accepts connections, which role it reports, and its timeline.
 //!
 //! Each poll has a timeout, and each member has its own observer, so a hanging member does not delay the
-//! polls of other members. Polls share one session. A failed poll drops the session, because it may be stuck
-//! while the server is healthy.
+//! polls of other members. An observer reuses its database session from poll to poll. After a failed poll it
+//! opens a new session, because the old session may be stuck even though the server is healthy.
 
 pub(crate) mod observation;
 
@@ -20,20 +20,20 @@ use crate::outcome::Failure;
 use crate::session::{ClientSession, Connector};
 use observation::{MemberSample, Observations, ObservedRole, PortState, SampleRun};
 
-/// Returns the server's address, port, recovery state and timeline. A standby's timeline is that of its last
-/// restart point or of its minimum recovery point, whichever is higher.
+/// Selects the server's address, port, recovery state and timeline. For a standby, it takes the higher of two
+/// timelines: that of the last restart point, and that of the minimum recovery point.
 const SQL: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), recovery, \
      CASE WHEN recovery THEN (SELECT greatest(c.timeline_id, r.min_recovery_end_timeline) \
        FROM pg_catalog.pg_control_checkpoint() AS c, pg_catalog.pg_control_recovery() AS r) \
      ELSE ('x' || pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), 1, 8)) \
        ::pg_catalog.bit(32)::int4 END \
      FROM (SELECT pg_catalog.pg_is_in_recovery() AS recovery OFFSET 0) AS s";
-/// The fallback query for a server that does not report its timeline.
+/// The fallback query for a server that rejects the timeline functions in [`SQL`].
 const SQL_WITHOUT_TIMELINE: &str = "SELECT pg_catalog.host(pg_catalog.inet_server_addr()), pg_catalog.inet_server_port(), \
      pg_catalog.pg_is_in_recovery(), NULL::int4";
 
 pub(crate) struct MemberObserver {
-    /// Connects to the member. Its timeouts limit each poll.
+    /// Connects to the member. The connector's timeouts limit each poll.
     pub(crate) connector: Connector,
     pub(crate) log: Arc<Observations>,
     /// The interval between observations.
@@ -65,8 +65,9 @@ impl MemberObserver {
                 *kept = Some(session);
                 rows.first().map_or_else(|| without_role(PortState::Up), parse_row)
             }
-            // Either the server was promoted during the statement, or it cannot report a timeline (SQLSTATE
-            // class 42 or 0A).
+            // A promotion during the query can cause an error, and the next poll simply retries. SQLSTATE
+            // class 42 (undefined or forbidden) or 0A (unsupported) means that the server cannot report its
+            // timeline, so later polls use the fallback query.
             Err(Failure::Answered(error)) if error.as_db_error().is_some() => {
                 let code = error.code().map(|code| code.code().to_owned());
                 if code.as_deref().is_some_and(|code| code.starts_with("42") || code.starts_with("0A")) {

@@ -1,5 +1,6 @@
-//! Fetches the logs of other clients, and reads the logs that this client left before a restart. Only a check
-//! of all logs together can detect two members that acknowledge writes to different clients at once.
+//! Fetches the logs of other test clients, and reads the logs that this client wrote before a restart.
+//! Two members might acknowledge writes at the same time, each to a different client. Only a check of all
+//! logs together can detect that.
 //!
 //! A truncated response is an error, so that a partial log is never mistaken for a complete one.
 
@@ -27,7 +28,7 @@ pub(crate) async fn fetch(address: &str) -> Result<Vec<WriterLog>> {
     Journal::parse(&lines).with_context(|| format!("read the logs of {address}"))
 }
 
-/// Reads the logs from before a restart of this client: those that lie beside its current `journals`.
+/// Reads the logs that this client wrote before a restart: the other logs in the directory of `journals`.
 pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let Some(directory) = journals.first().and_then(|journal| journal.path.parent()) else {
         return Ok(Vec::new());
@@ -35,7 +36,8 @@ pub(crate) fn earlier(journals: &[Arc<Journal>]) -> Result<Vec<WriterLog>> {
     let mut logs = Vec::new();
     for path in logs_in(directory)? {
         let own = journals.iter().any(|journal| journal.path == path);
-        // Skip observers' logs, and empty logs: a writer attempts nothing before it has written its header.
+        // Skip the logs of observers. Also skip empty logs, which hide no writes: a writer logs a header line
+        // before its first attempt.
         if !own && JsonLinesFile::read(&path)?.first().is_some_and(|head| !Observations::is_header(head)) {
             logs.push(Journal::read(&path)?);
         }

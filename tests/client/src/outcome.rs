@@ -1,10 +1,10 @@
 //! Decides the outcome of a failed write attempt: *error* if the write provably did not commit, otherwise
 //! *unknown*.
 //!
-//! - A response of severity ERROR to an autocommitted statement proves that it was rolled back.
-//! - FATAL and PANIC end the session, and may come after the local commit (P4).
+//! - A response of severity ERROR to an autocommitted statement proves that the statement was rolled back.
+//! - A FATAL or PANIC response proves nothing, because it may come after the local commit (P4).
 //! - A lost connection or a timeout proves nothing.
-//! - A success with a WARNING may mean that the wait for a standby was canceled (P2).
+//! - A success with a WARNING proves nothing: the commit's wait for a standby may have been canceled (P2).
 
 use serde::{Deserialize, Serialize};
 use tokio_postgres::error::Severity;
@@ -29,8 +29,8 @@ pub(crate) enum Failure {
     TimedOut,
     /// The server returned an error, or the connection was lost.
     Answered(tokio_postgres::Error),
-    /// Success with a warning. Messages may be translated, so any warning counts as a canceled wait for a
-    /// standby (P2).
+    /// The statement succeeded with a warning. PostgreSQL warns if the commit's wait for a standby was
+    /// canceled. That message may be translated, so every warning is treated as such a cancellation (P2).
     Warned {
         /// The warning's SQLSTATE.
         code: String,
@@ -83,7 +83,7 @@ impl Failure {
 
 /// Returns the outcome that a server's error proves for an autocommitted statement.
 ///
-/// Some SQLSTATEs leave it unknown even with severity ERROR: 08 (connection), 57P (shutdown), 40003
+/// Some SQLSTATEs leave the outcome unknown even with severity ERROR: 08 (connection), 57P (shutdown), 40003
 /// (completion unknown), and XX (internal error).
 fn outcome_of_error(severity: Option<Severity>, code: &str) -> AttemptOutcome {
     let doubtful =

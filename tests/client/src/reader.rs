@@ -1,5 +1,5 @@
-//! The reader asks at a fixed interval which server answers and whether that server is in recovery. It opens
-//! a new connection for each query, because an open one would not show that a route has changed.
+//! The reader periodically queries the database, and logs which server answers and whether it is in recovery.
+//! Each query uses a new connection, because an open connection stays with its server when routing changes.
 
 use std::sync::Arc;
 use std::time::Duration;

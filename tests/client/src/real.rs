@@ -1,9 +1,9 @@
-//! Tests the client on real servers, which each test starts. The client logs its writes, and its `check`
-//! command compares the logs with the database. The check must find nothing after a clean run, and must find
-//! every kind of damage.
+//! Tests the client against real PostgreSQL servers, which each test starts. The client logs its writes, and
+//! its `check` command compares the logs with the database. The check must pass on intact data, and must
+//! detect every kind of damage.
 //!
-//! Uses the servers that `MATRIARCH_POSTGRES` names, or else the newest installed version. Without a server,
-//! the tests pass without checking anything.
+//! The tests use the PostgreSQL installations listed in `MATRIARCH_POSTGRES`, or else the newest installed
+//! version. If PostgreSQL is not installed, they pass without checking anything.
 
 mod server;
 
@@ -104,7 +104,7 @@ const LONG_TIMEOUTS: &str = "--connect-timeout 60s --statement-timeout 60s --obs
 const ALL_WORKLOADS: &str =
     "--kept 20ms --fresh 100ms --transfers 20ms --appends 20ms --lists 1 --deletes 20ms";
 
-/// Serializes the tests, whose servers and writers would otherwise slow each other down.
+/// Makes the tests run one at a time. Otherwise their servers and writers would slow each other down.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,7 +185,8 @@ async fn a_cancelled_wait_for_a_standby_is_unknown_p2() {
         for log in report["writers"].as_array().unwrap() {
             let (unknown, present) = (&log["unknown"], &log["unknown_present"]);
             assert_eq!(log["sqlstates"]["01000"], *unknown, "a warning beside a success: {log}");
-            // The `deletes` workload is exempt, because it keeps only its last ten rows.
+            // Every canceled write was committed locally, so it must be present. The `deletes` workload is
+            // exempt, because it keeps only its last ten rows.
             let there = log["workload"] == "deletes" || unknown == present;
             assert!(there, "each was committed here, and nobody told its client so: {log}");
         }

@@ -1,5 +1,5 @@
 //! The test client's report, as JSON and as text. Each writer, reader and observer of the client keeps a log.
-//! The report sums up these logs per log, per kind of connection and per member.
+//! The report summarizes each log, and adds totals by kind of writer and by member.
 //!
 //! A report is clean if no guarantee is violated. Anything that could not be checked is listed separately.
 
@@ -42,10 +42,10 @@ pub(crate) struct CheckReport {
     /// One entry per log, including those of readers.
     pub(crate) writers: Vec<Judgement>,
     /// The longest time that any writer went without an acknowledgment, by kind of writer. The key is the
-    /// workload and the connection mode, such as `transfers kept`. For the workload of single rows it is only
+    /// workload and the connection mode, such as `transfers kept`. For [`Workload::Rows`], the key is only
     /// the mode, such as `kept`.
     pub(crate) longest_gaps: BTreeMap<String, Gap>,
-    /// The writers' failures by SQLSTATE. The key `-` counts failures without one.
+    /// The number of failed writes by SQLSTATE. The key `-` counts failures without a SQLSTATE.
     pub(crate) sqlstates: BTreeMap<String, u64>,
     /// The members that acknowledged writes.
     pub(crate) members: Members,
@@ -64,7 +64,8 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Converts all times to the clock of the first log. If all logs share a clock, `skew` is replaced by 0.
+    /// Converts times to the clock of the first log. A log from another machine or boot cannot be converted
+    /// and keeps its times. If all logs come from one boot of one machine, `skew` is replaced by 0.
     pub(crate) fn new(
         mut journals: Vec<(WriterLog, u64)>,
         mut observed: Vec<ObservedHost>,
@@ -151,7 +152,7 @@ impl Logs {
         Ok(verdicts)
     }
 
-    /// Builds the report. `verdicts` must be in the order of the journals.
+    /// Builds the report. `verdicts` must be in the same order as `self.journals`.
     pub(crate) fn report(self, mut verdicts: Vec<Verdict>) -> CheckReport {
         let logs: Vec<&WriterLog> = self.journals.iter().map(|(log, _)| log).collect();
         let members = members::judge(&logs, self.skew, &mut verdicts);
@@ -239,8 +240,8 @@ mod tests {
         crate::arguments::check::with_end_time(log)
     }
 
-    /// Returns two logs. The second began three seconds after the first, but the wall clock was set back by
-    /// five seconds in between.
+    /// Returns two logs. The second log began three seconds after the first, but the wall clock was set back
+    /// by five seconds in between.
     fn two_logs(boot: &str) -> Logs {
         let first = log([acknowledged(1, 10_000, 1, 1), acknowledged(2, 11_000, 2, 2)]);
         let second = log([acknowledged(1, 7_500, 1, 1)]);

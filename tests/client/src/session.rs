@@ -87,7 +87,7 @@ impl Connector {
             .with_context(|| format!("connect to {}", self.target.host))
     }
 
-    /// Returns `kept` unless its connection is known to be closed, and otherwise opens a new session.
+    /// Returns the session `kept` if it still seems open. Otherwise opens a new session.
     pub(crate) async fn reuse_or_open(&self, kept: Option<ClientSession>) -> Result<ClientSession> {
         match kept {
             Some(session) if !session.client.is_closed() => Ok(session),
@@ -121,7 +121,8 @@ impl Warnings {
     }
 }
 
-/// Polls the connection and collects warnings. A warning is stored before its statement returns.
+/// Polls the connection and collects warnings. Each warning is in `warnings` before the caller receives the
+/// result of the statement that raised it.
 async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
 where
     S: AsyncRead + AsyncWrite + Unpin,

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 /// The timeout for one edit. It is generous because it only has to catch a hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The newest settings by ConfigMap name, each with its arrival time.
+/// Maps the name of each ConfigMap to the newest settings in it, and the time at which they arrived.
 type LatestSettings = BTreeMap<String, (String, Instant)>;
 
 struct SettingsWatch {
@@ -86,7 +86,8 @@ pub(super) async fn edit(world: &OperatorWorld, clusters: &[String], count: u32)
         world.edit(name, json!({"postgres": {"parameters": {"statement_timeout": value}}})).await;
         let done = watch.contains(&settings, &value).await?;
         latencies.push(done.saturating_duration_since(asked));
-        // Let the fake agents report the new settings, or the operator would keep requeuing the cluster.
+        // Let the fake agents report that they have applied the new settings. Otherwise the operator would
+        // keep requeuing the cluster.
         let _ = Box::pin(fake_agents::take_turn(world, name)).await;
         // Vary the pause, so that edits do not synchronize with any periodic work.
         tokio::time::sleep(Duration::from_millis(100 + (number as u64 * 37) % 200)).await;

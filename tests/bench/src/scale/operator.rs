@@ -1,4 +1,4 @@
-//! Runs the operator as a process, with the arguments and permissions that the chart gives it.
+//! Runs the operator as a process, with the arguments and permissions that the Helm chart gives it.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Timeout for the operator to become leader, or to exit. It is generous because it only has to catch a hang.
+/// Limits each wait for the operator. The timeout is generous because it only has to catch a hang.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The name of the Lease for leader election, and of its Role and RoleBinding.
+/// The name of the Lease for the operator's own leader election. The Role and RoleBinding that grant access
+/// to this Lease have the same name.
 const LEASE: &str = "matriarch-operator";
 
 pub(super) struct OperatorLauncher {
@@ -102,14 +103,14 @@ impl MeasuredOperator {
         Ok(OperatorMetrics(asked.await.context("the operator does not answer")?.context("ask the operator")?))
     }
 
-    /// Returns the time from the operator's start until it became leader.
+    /// Returns the time from the operator's start until it won its leader election.
     pub(super) async fn wait_until_leading(&self) -> Result<Duration> {
         self.until("to lead", HANG_TIMEOUT, |metrics| Ok(metrics.sum("matriarch_operator_leading", &[])? > 0))
             .await
     }
 
-    /// The time from the operator's start until it has applied every cluster's StatefulSet, which is the last
-    /// object that it applies for a cluster.
+    /// Returns the time from the operator's start until it has applied all objects. Counting StatefulSets is
+    /// enough, because the operator applies each cluster's StatefulSet last.
     pub(super) async fn wait_until_applied(&self, clusters: u32) -> Result<Duration> {
         let timeout = HANG_TIMEOUT + Duration::from_secs(u64::from(clusters) * 2);
         self.until("to apply everything", timeout, |metrics| {
@@ -166,7 +167,7 @@ impl MeasuredOperator {
 pub(super) struct OperatorMetrics(String);
 
 impl OperatorMetrics {
-    /// Sums the samples of the metric `name` that have these labels. A missing metric is an error, not zero.
+    /// Sums the samples of the metric `name` that have all `labels`. A missing metric is an error, not zero.
     pub(super) fn sum(&self, name: &str, labels: &[&str]) -> Result<u64> {
         let of_name = |line: &&str| {
             let rest = line.strip_prefix(name);
@@ -191,7 +192,7 @@ fn number(line: &str) -> Result<u64> {
     number.with_context(|| format!("no whole number: {line}"))
 }
 
-/// Creates the Lease for leader election, and grants the operator access to it.
+/// Creates the Lease for the operator's leader election, and grants the operator access to that Lease.
 async fn allow_election(world: &OperatorWorld) -> Result<()> {
     let account = IDENTITY.rsplit(':').take(2).collect::<Vec<_>>();
     let [name, namespace] = account.as_slice() else { bail!("{IDENTITY} is no service account") };

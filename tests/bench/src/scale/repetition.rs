@@ -1,5 +1,5 @@
-//! One repetition of the benchmark with many clusters: starts the operator, and measures it during its first
-//! reconciles, while idle, and during edits of the clusters.
+//! One repetition of the operator's scale benchmark. It starts the operator and measures three phases: the
+//! first reconciles, an idle period, and a series of edits to the clusters.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use super::operator::OperatorLauncher;
 use super::stand_ins::StandIns;
 use crate::process::{self, ProcessMemory};
 
-/// How long to wait after the operator has applied the last object, before the idle measurement starts. In
-/// this time it still writes statuses and Events, and runs queued reconciles.
+/// The pause before the idle period. After the operator has applied all objects, it still writes statuses and
+/// Events, and runs queued reconciles.
 const SETTLE: Duration = Duration::from_secs(15);
 
 /// The result of one repetition.
@@ -28,7 +28,7 @@ pub(super) struct ScaleResult {
     pub(super) clusters: u32,
     /// Members per cluster.
     pub(super) instances: u32,
-    /// The time from the operator's start until it became leader.
+    /// The time from the operator's start until it won its leader election.
     pub(super) leads_ms: u64,
     /// The time from the operator's start until it applied the last object of the last cluster.
     pub(super) applied_ms: u64,
@@ -42,14 +42,14 @@ pub(super) struct ScaleResult {
     pub(super) requests: u64,
     /// Reconciles during the idle period.
     pub(super) reconciliations: u64,
-    /// The latency of each edit.
+    /// For each edit of a cluster, the time until the new value was in the agents' ConfigMap.
     pub(super) edits_ms: Vec<f64>,
     /// Memory after the edits, in KiB.
     pub(super) at_end: ProcessMemory,
 }
 
 impl ScaleResult {
-    /// Requests per minute and cluster during the idle period.
+    /// Requests per minute per cluster during the idle period.
     pub(super) fn requests_per_minute(&self) -> f64 {
         self.requests as f64 * 60.0 / self.rest_seconds as f64 / f64::from(self.clusters)
     }

@@ -1,7 +1,8 @@
-//! Creates clusters and simulates their agents: ready pods, a leader in the record, routes, Lease renewals.
+//! Creates clusters for the scale benchmark, and simulates their kubelets and agents.
 //!
-//! Until a cluster is healthy, the fake agents of the operator tests act as its members. After that, the only
-//! write is the renewal of the record every ten seconds, as in a real cluster.
+//! Until a cluster is healthy, [`fake_agents`] marks its pods ready, names a leader in the record, and routes
+//! clients to that leader. After that, the only write is a renewal of the record every ten seconds, as in a
+//! real cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,10 +22,11 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 const AT_ONCE: usize = 8;
 /// The pause between two steps of a cluster's fake agents.
 const STEP_INTERVAL: Duration = Duration::from_millis(300);
-/// The timeout is long because the controller manager creates only twenty objects a second for all clusters.
+/// How long a new cluster may take to become healthy. The timeout is long because the controller manager
+/// creates only twenty objects a second, for all clusters together.
 const FORM_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The simulated clusters. Dropping this stops the renewals.
+/// The simulated clusters. Dropping this value stops the renewals of their records.
 pub(super) struct StandIns {
     world: OperatorWorld,
     instances: u32,
@@ -64,7 +66,7 @@ impl StandIns {
         drop(forming);
         for (number, name) in new.iter().enumerate() {
             let (world, name) = (self.world.clone(), name.clone());
-            // The renewals are spread over time, as those of real clusters are.
+            // Stagger the first renewals over one interval, because real clusters do not all renew at once.
             let first = RENEW_INTERVAL.mul_f64((number % 97) as f64 / 97.0);
             self.renewing.spawn(async move { renew(&world, &name, first).await });
         }
@@ -77,7 +79,8 @@ async fn form(world: &OperatorWorld, name: String, instances: u32) -> Result<()>
     world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
     let start = Instant::now();
     loop {
-        // Ignore a step that ends early, as on a write conflict: the next step reads everything again.
+        // A step may end early, for example on a write conflict. That is harmless, because the next step
+        // reads everything again.
         let _ = Box::pin(fake_agents::take_turn(world, &name)).await;
         let status = world.status(&name).await;
         if is_healthy(&status, instances) {

@@ -1,5 +1,5 @@
-//! The subcommands `check`, which compares the test client's logs with the database, and `summary`, which
-//! summarizes one log and needs no database.
+//! The subcommands `check` and `summary`. `check` compares the test client's logs with the database.
+//! `summary` summarizes one log and needs no database.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -84,7 +84,7 @@ pub(crate) fn gather(paths: &[PathBuf], skew: Duration) -> Result<Logs> {
     for path in paths {
         let lines = JsonLinesFile::read(path)?;
         match lines.first() {
-            // An empty log is harmless: a writer logs its header before it tries its first write.
+            // An empty log hides no writes, because a writer logs a header line before its first attempt.
             None => eprintln!("{} is empty", path.display()),
             Some(head) if Observations::is_header(head) => observed.push(Observations::read(path)?),
             Some(_) => journals.push(with_end_time(Journal::read(path)?)),

@@ -14,17 +14,18 @@ use crate::session::{Connector, SessionTimeouts};
 /// How to reach the database.
 #[derive(Args)]
 pub(crate) struct ConnectOptions {
-    /// The database, `postgresql://user[:password]@host[:port]/database?…`. Arguments are visible in the
-    /// process list, so pass the password in PGPASSWORD, or the entire URI through --uri-env.
+    /// The database's URI: `postgresql://user[:password]@host[:port]/database?…`. Arguments are visible in
+    /// the process list, so pass the password in PGPASSWORD, or pass the entire URI through --uri-env.
     #[arg(long)]
     url: Option<String>,
     /// The environment variable that holds the URI if --url is not given.
     #[arg(long, default_value = "URI")]
     uri_env: String,
-    /// The certificate authority, as PEM. Defaults to the URI's sslrootcert.
+    /// A PEM file with the CA certificate. Defaults to the URI's sslrootcert.
     #[arg(long)]
     ca_file: Option<PathBuf>,
-    /// Overrides the URI's host, also for TLS verification; `host:port` overrides the port too.
+    /// Replaces the URI's host, both for connecting and for TLS verification. `host:port` also replaces the
+    /// port.
     #[arg(long)]
     host: Option<String>,
     /// Timeout for connecting, including authentication.

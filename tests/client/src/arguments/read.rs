@@ -1,4 +1,4 @@
-//! The subcommand `read`, which logs which server answers and writes nothing.
+//! The subcommand `read`. It writes nothing to the database, and only logs which server answers each query.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use crate::control::Control;
 use crate::journal::{Journal, SyncPolicy};
 use crate::observer::observation::Observations;
 
-/// Where the logs are, the HTTP port, and how the run ends.
+/// The log directory, the HTTP port, and the duration of the run.
 #[derive(Args)]
 pub(crate) struct RunOptions {
     /// The directory of the logs (one file per writer, reader and observer). It is created if missing.
@@ -61,7 +61,8 @@ fn durability(text: &str) -> Result<SyncPolicy, String> {
 }
 
 impl RunOptions {
-    /// Binds the HTTP port. Call this first, so that a port conflict fails before anything is written.
+    /// Binds the HTTP port. Call this before any writer starts, so that a port conflict stops the client
+    /// before it has written anything.
     pub(super) fn listener(&self) -> Result<Option<TcpListener>> {
         match self.listen {
             Listen::Off => Ok(None),
@@ -92,7 +93,7 @@ impl RunOptions {
         Ok(Arc::new(Observations::create(&self.log_dir, self.sync, &self.name(prefix), host)?))
     }
 
-    /// Returns the name of a writer. It includes the time, so that a restarted container never reuses a name.
+    /// Returns a name for a log. The name includes the time, so that a restarted client never reuses a name.
     fn name(&self, prefix: &str) -> String {
         format!("{prefix}_{}_{}", self.id, clock::now())
     }
@@ -135,7 +136,8 @@ impl RunOptions {
     }
 }
 
-/// Exits the process if the task cannot write its log, because a client without a log proves nothing.
+/// Exits the process if `task` fails. A task fails only if it cannot write its log, and without that log the
+/// database cannot be checked.
 pub(super) async fn exit_on_error(task: impl Future<Output = Result<()>>) {
     if let Err(error) = task.await {
         eprintln!("error: {error:#}");

@@ -1,4 +1,4 @@
-//! The subcommand `write`, which starts the chosen writers, an optional reader, and the observers of members.
+//! The subcommand `write`. It starts the chosen writers, an optional reader, and observers that poll members.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -32,20 +32,20 @@ pub(crate) struct WriteArguments {
     /// Write with a new connection for each row, at this pace.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "5ms", value_parser = duration)]
     fresh: Option<Duration>,
-    /// How many attempts of a --fresh writer may run at once. More than one simulates independent clients, so
-    /// that a hanging attempt does not delay the next ones.
+    /// How many attempts of a --fresh writer may run at once. A value above 1 simulates independent clients:
+    /// an attempt that hangs does not delay later attempts.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     fresh_at_once: u16,
-    /// Write with one kept connection, at this pace.
+    /// Write rows over one long-lived connection, at this pace.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "5ms", value_parser = duration)]
     kept: Option<Duration>,
-    /// Transfer money between accounts, at this pace. The total must stay constant.
+    /// Transfer money between accounts, at this pace. The sum of all balances must stay constant.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     transfers: Option<Duration>,
     /// Append to lists, at this pace. This checks the order of writes as well as their presence.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     appends: Option<Duration>,
-    /// Write rows and delete each a little later, at this pace.
+    /// Insert rows at this pace, and delete each row a little later.
     #[arg(long, value_name = "PACE", num_args = 0..=1, default_missing_value = "25ms", value_parser = duration)]
     deletes: Option<Duration>,
     /// How --transfers, --appends and --deletes connect.
@@ -54,11 +54,11 @@ pub(crate) struct WriteArguments {
     /// The number of writers of each kind.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     writers: u16,
-    /// Also write rows to this host, always reconnecting to the first address that its name resolved to. May
-    /// be repeated.
+    /// Also write rows to this host. Its name is resolved only once, so the writer always reconnects to the
+    /// same address. May be repeated.
     #[arg(long, value_name = "HOST[:PORT]")]
     pin: Vec<String>,
-    /// The pace of --pin.
+    /// The pace of the --pin writers.
     #[arg(long, default_value = "5ms", value_parser = duration)]
     pin_every: Duration,
     /// Poll each of these members, and log whether it is up and which role it reports.
@@ -67,7 +67,7 @@ pub(crate) struct WriteArguments {
     /// The interval between two polls of --observe.
     #[arg(long, default_value = "50ms", value_parser = duration)]
     observe_every: Duration,
-    /// The timeout for connecting and for the query of --observe.
+    /// The timeout for each connection attempt and each query of --observe.
     #[arg(long, default_value = "1s", value_parser = duration)]
     observe_timeout: Duration,
     /// How concurrent transfers are isolated.
@@ -79,14 +79,15 @@ pub(crate) struct WriteArguments {
     /// The number of lists for --appends.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(i32).range(1..=100_000))]
     lists: i32,
-    /// The table for rows, and the prefix of the other tables. Missing tables are created.
+    /// The table for --fresh, --kept and --pin. The names of the other tables start with this name. Missing
+    /// tables are created.
     #[arg(long, default_value = "t", value_parser = identifier)]
     table: String,
     /// Rehash the user's password with one SCRAM round instead of 4096, so that logins do not take CPU time
     /// from a database on the same machine. Use this only with a disposable database.
     #[arg(long)]
     cheap_logins: bool,
-    /// Read through this host as well.
+    /// Also query this host periodically, and log which server answers.
     #[arg(long)]
     read_host: Option<String>,
     /// The interval between the queries of --read-host.
@@ -100,7 +101,7 @@ enum ConnectionChoice {
     Kept,
     /// Open a new connection for each attempt.
     Fresh,
-    /// Run writers with kept connections and writers with fresh ones.
+    /// Run two sets of writers: one with `kept` connections, and one with `fresh` connections.
     Both,
 }
 
@@ -138,7 +139,8 @@ impl WriteArguments {
                 let journal = self.options.journal(&prefix, kind.mode, host, &self.table, workload)?;
                 journals.push(journal.clone());
                 let plan = WriterStatements::new(journal.identity.clone(), self.isolation, dialect);
-                // Only attempts of `Rows` may overlap: the checks of other workloads need them in order.
+                // Only `Rows` attempts may run concurrently. The checks of the other workloads assume that a
+                // writer makes one attempt after another.
                 let at_once =
                     if kind.workload == Workload::Rows { usize::from(self.fresh_at_once) } else { 1 };
                 let connector = kind.connector.clone();

@@ -1,6 +1,7 @@
 //! The log of an observer, which polls one member. Consecutive equal observations are merged into one *run*.
 //!
-//! A run is written to the file when it ends and at least once a second, so a crash loses at most a second.
+//! A run is written to the file when it ends. A long run is written in pieces of at most one second, so a
+//! crash loses at most one second of observations.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ pub(crate) enum PortState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ObservedRole {
-    /// Not in recovery. Older logs say `master`.
+    /// Not in recovery. Older logs call this role `master`.
     #[serde(alias = "master")]
     Primary,
     /// In recovery.
@@ -50,10 +51,10 @@ pub(crate) struct MemberSample {
     pub(crate) server: Option<IpAddr>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<u16>,
-    /// The timeline that a primary writes to, or that a standby had reached at its last restart point.
+    /// For a primary: the timeline that it writes to. For a standby: the timeline of its last restart point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeline: Option<u32>,
-    /// The SQLSTATE of the server's error, such as `57P03` while it starts or stops.
+    /// The SQLSTATE if the server returned an error, such as `57P03` while the server starts or stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<String>,
 }
@@ -61,7 +62,7 @@ pub(crate) struct MemberSample {
 /// Consecutive equal observations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SampleRun {
-    /// When the first observation began, in microseconds since 1970 by [`clock::now`].
+    /// When the first observation began, according to [`clock::now`] (microseconds since 1970).
     pub(crate) began: u64,
     /// When the first observation ended.
     pub(crate) first_ended: u64,
@@ -78,7 +79,7 @@ pub(crate) struct SampleRun {
 }
 
 impl SampleRun {
-    /// A run of one observation that ends now.
+    /// Creates a run with a single observation, which has just ended.
     pub(crate) fn ended_now(began: u64, seen: MemberSample) -> Self {
         let ended = clock::now();
         Self { began, first_ended: ended, last_began: began, ended, wall: clock::wall(), looks: 1, seen }
@@ -89,7 +90,7 @@ impl SampleRun {
         self.seen.server.map(|address| SocketAddr::new(address, self.seen.port.unwrap_or_default()))
     }
 
-    /// Merges a later run into this one. Returns false if their observations differ.
+    /// Merges `later` into `self`. Returns false and changes nothing if their observations differ.
     pub(crate) fn join(&mut self, later: &Self) -> bool {
         if self.seen != later.seen {
             return false;
@@ -182,7 +183,7 @@ impl Observations {
         Ok(())
     }
 
-    /// Writes the pending run and marks the log as finished.
+    /// Writes the run that is not yet in the file, and marks the log as finished.
     pub(crate) fn finish(&self) -> Result<()> {
         let mut state = self.state.lock().map_err(|_| anyhow::anyhow!("the log is poisoned"))?;
         if let Some(last) = state.pending.take() {

@@ -1,4 +1,4 @@
-//! A PostgreSQL server in a temporary directory, which is stopped when the test ends.
+//! A PostgreSQL server for one test. It runs in a temporary directory and is stopped when the test ends.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 /// This timeout is generous because it only has to catch a hang.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The environment variable that lists directories of server programs, separated as in `PATH`. `cargo xtask`
-/// sets it when it runs the tests inside a separate root file system.
+/// The environment variable that lists PostgreSQL `bin` directories, separated as in `PATH`. `cargo xtask`
+/// sets it when the tests run inside a separate root file system.
 const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
 
-/// Returns the directories in [`SERVERS_VARIABLE`]. The default is `bin` of the newest installed version.
+/// Returns the directories in [`SERVERS_VARIABLE`], or else the `bin` directory of the newest installed
+/// PostgreSQL.
 pub(super) fn programs() -> Vec<PathBuf> {
     if let Some(directories) = std::env::var_os(SERVERS_VARIABLE) {
         return std::env::split_paths(&directories).collect();
@@ -125,7 +126,7 @@ impl Drop for ThrowawayServer {
     }
 }
 
-/// The user and group for PostgreSQL if the tests run as root, because PostgreSQL refuses to run as root.
+/// The UID and GID to run PostgreSQL with, because it refuses to run as root. `None` unless we are root.
 fn unprivileged() -> Option<(u32, u32)> {
     if !rustix::process::getuid().is_root() {
         return None;

@@ -1,5 +1,5 @@
 //! Reads back what the test client's writers stored: rows, transfers between accounts, and appends to lists.
-//! Each function reads one snapshot. A writer numbers its write attempts, and records them in its own log.
+//! Each function reads one snapshot. A writer numbers its attempts, and stores the number as `n` in each row.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::verdict::appends::StoredAppend;
 use crate::verdict::transfers::{Ledger, StoredTransfer};
 use crate::workload::{INITIAL_BALANCE, Transfer};
 
-/// Counts a writer's rows by attempt number.
+/// Returns how many rows the writer has in the database for each attempt number.
 pub(crate) async fn counted(
     session: &ClientSession,
     identity: &WriterIdentity,
@@ -24,7 +24,7 @@ pub(crate) async fn counted(
     rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
 }
 
-/// Reads a writer's transfers by attempt number.
+/// Returns the writer's stored transfers, keyed by attempt number.
 pub(crate) async fn transfers(
     session: &ClientSession,
     identity: &WriterIdentity,
@@ -41,7 +41,7 @@ pub(crate) async fn transfers(
     rows.iter().map(found).collect()
 }
 
-/// Sums up all accounts, and counts those whose balance does not match the transfers.
+/// Sums all balances, and counts the accounts whose balance does not match the stored transfers.
 pub(crate) async fn ledger(session: &ClientSession, table: &str) -> Result<Ledger> {
     let sql = format!(
         "SELECT count(*), coalesce(sum(balance), 0)::bigint, \
@@ -57,7 +57,8 @@ pub(crate) async fn ledger(session: &ClientSession, table: &str) -> Result<Ledge
     Ok(Ledger { accounts: row.try_get(0)?, sum: row.try_get(1)?, off: row.try_get(2)? })
 }
 
-/// Reads all list lengths by ID, and all appends. `writers` maps a writer's name to the index of its log.
+/// Returns the length of each list, keyed by list ID, and all stored appends. `writers` maps a writer's name
+/// to the index of its log.
 pub(crate) async fn lists(
     session: &ClientSession,
     table: &str,

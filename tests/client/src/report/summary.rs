@@ -1,4 +1,4 @@
-//! Statistics for a window of time, computed only from the test client's log of its write or read attempts.
+//! Statistics of the test client's attempts in a time window. They come from one log, not from the database.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(crate) struct Gap {
     pub(crate) ms: u64,
     /// When the last acknowledgment before the gap arrived, in microseconds since 1970.
     pub(crate) from: u64,
-    /// When the next acknowledgment arrived, or the end of the window.
+    /// When the next acknowledgment arrived, or the end of the summarized time window if that is earlier.
     pub(crate) to: u64,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Summary {
     pub(crate) servers: BTreeMap<String, u64>,
     /// The number of failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
-    /// The number of failures by SQLSTATE. The key `-` counts failures without one.
+    /// The number of failures by SQLSTATE. The key `-` counts failures without a SQLSTATE.
     pub(crate) sqlstates: BTreeMap<String, u64>,
     /// For a log of reads: the number of responses from a server that was not in recovery.
     pub(crate) from_primary: u64,

@@ -1,4 +1,4 @@
-//! Formats a report as plain text.
+//! Formats the test client's report as plain text.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::CheckReport;
 use crate::attempt::ConnectionMode;
 use crate::observer::observation::{ObservedRole, PortState};
 
-/// How many runs (series of equal observations) the text shows for each member. The JSON has all of them.
+/// How many *runs* (series of equal poll results) are printed for each member. The JSON report has all runs.
 const MAX_RUNS_SHOWN: usize = 40;
 
 impl fmt::Display for CheckReport {

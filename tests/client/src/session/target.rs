@@ -1,7 +1,7 @@
-//! Parses a connection URI, such as the one in an app Secret, and resolves its host.
+//! Parses a PostgreSQL connection URI, such as the one in a cluster's app Secret, and resolves its host.
 //!
-//! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for the other times. An
-//! unknown parameter is an error, because ignoring a setting could let a test pass wrongly.
+//! Parameters have libpq's units: milliseconds for `tcp_user_timeout`, and seconds for other durations. An
+//! unknown parameter is an error, because a test could otherwise pass only because a setting was ignored.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub(crate) struct DatabaseUri {
     /// The host name, which must also be in the server's certificate.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// Whether to use TLS, which always includes verification.
+    /// Whether to use TLS. With TLS, the client always verifies the server's certificate and host name.
     pub(crate) verify: bool,
     /// The URI's `sslrootcert`.
     pub(crate) authority: Option<PathBuf>,
@@ -56,7 +56,8 @@ impl DatabaseUri {
             let value = percent_decode(value)?;
             let number = || value.parse::<u64>().with_context(|| format!("{key}={value}"));
             match key {
-                // Verify even with `require`, because this client always has the CA certificate.
+                // Unlike libpq, verify the server even with `require`: this client always has the CA
+                // certificate.
                 "sslmode" if ["require", "verify-ca", "verify-full"].contains(&value.as_str()) => {
                     verify = true;
                     config.ssl_mode(SslMode::Require);
@@ -101,7 +102,7 @@ impl DatabaseUri {
         }
     }
 
-    /// Sets the password unless the URI has one.
+    /// Sets the password, unless the URI already has a password.
     #[must_use]
     pub(crate) fn or_password(mut self, password: Option<String>) -> Self {
         if let Some(password) = password
@@ -172,7 +173,7 @@ impl Resolver {
         Self { forever: true, known: Mutex::new(Some((address, Instant::now()))) }
     }
 
-    /// Returns the first address of the target's host.
+    /// Returns the first address that `target.host` resolves to.
     pub(crate) async fn resolve(&self, target: &DatabaseUri) -> Result<IpAddr> {
         if let Ok(address) = target.host.parse() {
             return Ok(address);
