@@ -148,7 +148,8 @@ impl ModelState {
         self.become_primary(who, names);
     }
 
-    /// Makes the server a primary with a closed gate. The caller must have written its first WAL record.
+    /// Makes the server a primary with a closed gate. The caller must already have appended the first WAL
+    /// record that the server writes as a primary.
     fn become_primary(&mut self, who: MemberIndex, names: Quorum) {
         let member = self.members.of_mut(who);
         let first = member.log.end();
@@ -163,7 +164,7 @@ impl ModelState {
         let leading = member.primary().is_some();
         if leading && matches!(act, ModelAction::Swap(..) | ModelAction::SetNames(_) | ModelAction::OpenGate)
         {
-            // A running primary no longer needs its fence token, so the protocol's `decide` drops it.
+            // Mirror `ha::decide`, which drops the fence token once the server runs as a primary.
             member.token = None;
         }
         match act {
@@ -222,7 +223,7 @@ impl ModelState {
                 let epoch = self.record_at(known).map(|record| record.epoch);
                 let member = self.members.of_mut(who);
                 member.clean = *fast;
-                // Members never leave in the model, so a standby stops cleanly only for a rewind.
+                // The model never removes a member, so a standby stops cleanly only for a rewind.
                 member.to_rewind = epoch.filter(|_| *fast && standby);
             }
             ModelAction::Rewind(from) | ModelAction::Reclone(from) => {

@@ -1,8 +1,8 @@
 //! Checks the protocol's invariants, with full knowledge of all members.
 //!
-//! The most important check uses the log `ModelState::relied`. It holds the WAL records that clients may rely
-//! on, because their commit was acknowledged or they were readable. Every later leader must have all of them
-//! (S1, S8). A violation is stored in the `ModelState`, and the search does not continue from that state.
+//! The most important check uses the log `ModelState::relied`. That log holds the WAL records that clients
+//! may rely on, because the commit was acknowledged or its rows were readable. Every later leader must have
+//! all of these records (S1, S8). The search does not continue from a state with a violation.
 
 use crate::action::SwapKind;
 use crate::log::ModelWal;
@@ -21,7 +21,7 @@ impl ModelState {
         MemberIndex::ALL.into_iter().filter(|who| self.members.of(*who).log.holds(log)).collect()
     }
 
-    /// The members whose seal is above `epoch` and whose log ends at or before `at_most`, if that is given.
+    /// The members whose seal is above `epoch`. With `at_most`, only those whose log ends at or before it.
     fn sealed_above(&self, epoch: u8, at_most: Option<ha::Position>) -> MemberSet {
         let sealed = |who: &MemberIndex| {
             let member = self.members.of(*who);
@@ -98,7 +98,8 @@ impl ModelState {
         self.timelines |= bit;
     }
 
-    /// Checks the invariants when a primary opens its gate, which makes its whole log readable (P6).
+    /// Checks the invariants when a primary opens its gate. Clients can then read everything in its log, even
+    /// commits that were never acknowledged (P6).
     pub(crate) fn check_gate_opening(&mut self, who: MemberIndex) {
         let ModelServer::Primary(primary) = self.members.of(who).server else { return };
         let boot = self.members.of(who).boot;
@@ -108,8 +109,8 @@ impl ModelState {
         self.rely_on(who, primary.first);
     }
 
-    /// Acknowledges the primary's commits that enough standbys have confirmed. The model does that as early
-    /// as possible, because a later acknowledgment could not reveal more violations.
+    /// Acknowledges those commits of the primary `who` that enough standbys have confirmed. The model
+    /// acknowledges as early as possible, because a later acknowledgment could not reveal more violations.
     pub(crate) fn acknowledge(&mut self, who: MemberIndex) {
         let member = self.members.of(who);
         let ModelServer::Primary(primary) = member.server else { return };
@@ -146,8 +147,9 @@ impl ModelState {
         Some(stream.replied)
     }
 
-    /// Checks I1 for a commit that ends at `end`. `names` is the primary's `synchronous_standby_names`:
-    /// enough of them must have flushed the commit, and on the leader they must be a recorded electorate.
+    /// Checks that the primary `who` may acknowledge a commit that ends at `end`. `names` is the primary's
+    /// `synchronous_standby_names`. Enough of the standbys in `names` must have flushed the commit. If the
+    /// primary is the leader, `names` must also match an electorate in the record (I1).
     fn check_acknowledgment(&mut self, who: MemberIndex, end: u8, names: Quorum) {
         let member = self.members.of(who);
         let flushed = self.holders(&member.log.prefix(end));

@@ -1,13 +1,16 @@
 //! A compact form of what one member knows, and its conversion into the inputs of `ha::decide`.
 //!
 //! The agent's `Memory` is rebuilt for each decision, so that it need not be part of the model's state. To
-//! rebuild it, a few decisions are run at earlier times and their actions are ignored, which leaves old
-//! observations in the memory. The real decision follows an hour later in model time, when every timeout has
-//! expired.
+//! rebuild it, the model calls `ha::decide` a few times with earlier timestamps and ignores the actions.
+//! These calls leave old observations in the memory. The real decision follows an hour later in model time,
+//! when every timeout has expired.
 //!
-//! Some parts of the memory cannot be rebuilt this way, so the model's state holds them: the fence token of a
-//! won election; earlier seal reports (a seal with the end of the log), which peers may remember; whether the
-//! log has diverged; and the log position at which `synchronous_standby_names` took effect.
+//! Some parts of the memory cannot be rebuilt this way, so the model's state holds them:
+//!
+//! - the fence token of a won election;
+//! - earlier seal reports (a seal and the end of the member's log), which peers may remember;
+//! - whether the member's log has diverged from the leader's;
+//! - the log position at which `synchronous_standby_names` took effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,7 +75,7 @@ pub struct OwnState {
     pub seen: ServerView,
     /// The record that the agent last read from the API server.
     pub known: Option<Arc<ModelRecord>>,
-    /// The record in the member's promise, if it has a higher epoch than `known`.
+    /// The record in the member's promise. Set only if its epoch is higher than the epoch of `known`.
     pub last: Option<Arc<ModelRecord>>,
     /// Whether the agent is waiting for the answer to a compare-and-swap.
     pub swapping: bool,
@@ -80,7 +83,7 @@ pub struct OwnState {
     pub to_rewind: Option<u8>,
 }
 
-/// The parts of a peer's announcement that decisions depend on.
+/// The parts of a peer's announcement (the state that it sends to the other members) that affect decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PeerState {
     boot: u8,
@@ -117,8 +120,13 @@ pub struct Knowledge {
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The time at a full hour. Rebuilding the memory uses hours 1 and 2 to observe `synchronous_standby_names`
-/// twice, and hour 3 for all other observations. The real decision is at hour 4.
+/// The model time at a full hour. The hours are used as follows:
+///
+/// - Hours 1 and 2: a primary observes `synchronous_standby_names`. `ha::decide` must see the same value
+///   twice before it notes the log position at which the value took effect.
+/// - Hour 2: a member that is stopped for a rewind finds that its log has diverged.
+/// - Hour 3: the member makes the other observations that rebuild its memory.
+/// - Hour 4: the member makes the real decision.
 fn at(hour: u32) -> Instant {
     Instant(0).after(HOUR * hour)
 }
@@ -154,8 +162,9 @@ impl Knowledge {
         memory
     }
 
-    /// Computes the member's announcement. A primary announces at hour 3, right after its last observation.
-    /// Any other member announces at hour 4 without hearing its peers, so it suspects the leader if it may.
+    /// Computes the member's announcement. A primary announces at hour 3 (see `at`), right after its last
+    /// observation. Any other member announces at hour 4, after an hour without a message from its peers. So
+    /// it suspects that the leader has failed, whenever the protocol allows that suspicion.
     pub fn announce(own: OwnState, rules: Rules, settings: &Settings) -> PeerState {
         let leads = matches!(own.seen, ServerView::Primary { .. });
         let local = Self { own, heard: PerMember::default() };
@@ -195,8 +204,8 @@ impl Knowledge {
         memory.won(swap.won(version()));
     }
 
-    /// For a member that is stopped for a rewind, rebuilds the earlier view in which its agent found that the
-    /// log had diverged.
+    /// Applies only to a member that is stopped for a rewind. Rebuilds the earlier `View` in which the agent
+    /// found that its log had diverged from the leader's.
     fn view_before_rewind(&self, settings: &Settings) -> Option<(View, Instant)> {
         let known = self.own.known.as_ref()?;
         if self.own.to_rewind != Some(known.epoch) {
@@ -217,8 +226,8 @@ impl Knowledge {
         Some((local.view(settings, at(2), local.peers(at(2), false)), at(2)))
     }
 
-    /// The peers as heard at `heard_at`. Outdated seal reports are included only if `past` is set, so that
-    /// the real decision knows them only from the memory.
+    /// The peers' announcements, as if they had arrived at `heard_at`. Outdated seal reports are included
+    /// only if `past` is set. The real decision passes `false`, so it finds those reports only in the memory.
     fn peers(&self, heard_at: Instant, past: bool) -> BTreeMap<ha::MemberName, Peer> {
         let mut peers = BTreeMap::new();
         for who in MemberIndex::ALL {
@@ -357,8 +366,8 @@ impl ModelUpstream {
 
 impl PeerState {
     fn to_real(self, who: MemberIndex) -> Announcement {
-        // Let the real code compose the announcement of an empty member, so that all fields that the model
-        // leaves out get their usual values.
+        // Start from the real announcement of a member in its default state. This gives the usual values to
+        // the fields that the model leaves out.
         let own = OwnState { who, boot: self.boot, ..OwnState::default() };
         let local = Knowledge { own, heard: PerMember::default() };
         let settings = Settings::new([]);

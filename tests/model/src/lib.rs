@@ -1,21 +1,23 @@
 //! A model checker for the failover protocol. Within small bounds, it tries every order of decisions, lost
 //! and delayed messages, and crashes.
 //!
-//! It runs `ha::decide`, the same code as the agent and the simulator, in a minimal environment. Where the
-//! model is not exact, it allows more behaviors than reality does:
+//! It runs `ha::decide`, the same code that the agent and the simulator run, in a minimal environment. Where
+//! the model is not exact, it allows more behaviors than reality does:
 //!
-//! - Timing is not modeled. At each decision, all that the agent remembers is at least an hour old, and
-//!   announcements were either just heard or lost. So a member may suspect the leader at any moment, and
-//!   safety cannot depend on a timeout ([`knowledge`]).
-//! - The agent's memory is rebuilt for each decision. The state holds only what cannot be rebuilt: proofs of
-//!   won elections, earlier seal reports, and the log position at which `synchronous_standby_names` took
-//!   effect.
-//! - An announcement is either current or lost. The exception is a seal report: after a member's report has
-//!   changed, any peer may still remember the previous one (`outlived` in [`state`]).
+//! - Time is not modeled. At each decision, everything in the agent's memory is at least an hour old. Each
+//!   peer's announcement (the state that it sends to the other members) has either just arrived or been lost.
+//!   So a member may suspect at any moment that the leader has failed, and safety cannot depend on a timeout
+//!   ([`knowledge`]).
+//! - The agent's memory is rebuilt for each decision. The model's state holds only the parts that cannot be
+//!   rebuilt: fence tokens, earlier seal reports, and the log position at which `synchronous_standby_names`
+//!   took effect. A seal report announces a member's seal and the end of its log.
+//! - Outdated announcements are not modeled, except for their seal reports. After a member's report has
+//!   changed, any peer may still remember the previous report (`outlived` in [`state`]).
 //! - A compare-and-swap of the record takes effect at once or never. Its answer arrives at any later time or
 //!   never. An agent's copy of the record may stay outdated for any time.
-//! - Each action of a decision is a separate step. A seal includes its report, and a rewind is atomic.
-//!   Promotions, changes of `synchronous_standby_names` and streaming take several steps ([`step`]).
+//! - Each action of a decision is a separate step. Sealing and reporting the seal are one step, and so is a
+//!   rewind. A promotion, a change of `synchronous_standby_names` and streaming each take several steps
+//!   ([`step`]).
 //! - Equivalent states are merged: versions of the record that no member knows are dropped, and WAL records
 //!   are renumbered.
 //!

@@ -1,8 +1,9 @@
-//! The write-ahead log of one member in the model checker: at most ten records, each one unit of LSN long.
+//! The write-ahead log of one member in the model checker. It has at most ten WAL records, and each record
+//! advances the LSN by 1.
 //!
 //! Each record has a unique id, so the model can compare two logs by content. PostgreSQL itself compares only
-//! timelines ([`ModelWal::attaches_to`]). Everything that is written counts as flushed, because members
-//! report only flush positions.
+//! timelines ([`ModelWal::attaches_to`]). Members report only flush positions, so the model treats every
+//! written record as flushed.
 
 use std::fmt;
 
@@ -37,7 +38,7 @@ impl ModelWal {
         self.entries.iter_mut().take(usize::from(self.len))
     }
 
-    /// The record that begins at this position.
+    /// The record that begins at position `end`.
     pub fn after(&self, end: u8) -> Option<ModelWalRecord> {
         self.entries().nth(usize::from(end))
     }

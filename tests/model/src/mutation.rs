@@ -1,6 +1,6 @@
-//! Mutations that each switch off one rule of the protocol. The search through the model's states must then
-//! find a violated invariant, unless the rule only adds redundancy, ensures progress, or guards against
-//! something outside the model.
+//! The model checker's mutations. Each one switches off a rule of the protocol, and the search must then find
+//! a violated invariant. No violation is expected if the rule only adds redundancy, only ensures progress, or
+//! guards against something outside the model.
 
 use ha::{Rule, Rules};
 
@@ -12,14 +12,14 @@ pub struct ModelMutation {
     pub name: &'static str,
     /// What goes wrong without the rule.
     pub what: &'static str,
-    /// The name of the smallest bound (the limits on members, epochs, crashes and so on) within which the
-    /// search finds a violation. `None` if it finds none within any bound.
+    /// The name of the smallest [`Bound`] (limits on members, epochs, crashes and so on) within which the
+    /// search finds a violation. `None` if no bound leads to a violation.
     pub bound: Option<&'static str>,
     switch: fn(&mut Rules, &mut EnvironmentRules),
 }
 
 impl ModelMutation {
-    /// Switches this mutation's rule off in `bound`, which holds the rules of a search as well as its limits.
+    /// Switches this mutation's rule off in `bound`. A [`Bound`] holds a search's rules and limits.
     pub fn apply(&self, mut bound: Bound) -> Bound {
         (self.switch)(&mut bound.rules, &mut bound.world);
         bound
@@ -86,8 +86,8 @@ impl ModelMutation {
             name: "late-proof",
             what: "a late proof of a win is used although the winner has sealed itself against that epoch (I2)",
             bound: Some("two-three"),
-            // `WaitForProof` must be off too. Otherwise a winner would not seal before the answer to its swap
-            // (the proof) arrives, and the proof could never be late.
+            // `WaitForProof` must be off too. That rule keeps a winner from sealing until the answer to its
+            // swap (the proof) has arrived. With the rule on, the proof could never arrive after the seal.
             switch: |r, _| *r = r.without(Rule::SealBindsToken).without(Rule::WaitForProof),
         },
         Self {

@@ -14,7 +14,7 @@ use crate::state::{ModelServer, ModelState};
 pub enum MemberPhase {
     /// PostgreSQL is not running.
     Down,
-    /// A standby without an upstream, which is free to follow a leader.
+    /// A standby that has no `primary_conninfo` and is free to follow a leader.
     Detached,
     /// A standby that streams from the recorded leader, or tries to.
     Following,
@@ -27,7 +27,8 @@ pub enum MemberPhase {
     Gated,
     /// A primary whose gate is open.
     Leading,
-    /// A primary whose newest known record names another member as leader, or an earlier life of this one.
+    /// A primary that knows it is not the leader. The newest record that it knows names another member, or an
+    /// earlier life of the same member.
     Deposed,
 }
 
@@ -55,9 +56,9 @@ pub struct PhaseFacts {
     pub sealed_below: u64,
     /// The epoch of the newest record that the member knows; 0 if it knows none.
     pub epoch: u64,
-    /// Whether that record names this member as the leader.
+    /// Whether the newest known record names this member as the leader.
     pub recorded: bool,
-    /// Whether that record names the member's current life, that is, the current run of its supervisor.
+    /// Whether the newest known record names this member's current life.
     pub this_life: bool,
 }
 

@@ -1,8 +1,8 @@
 //! The model checker's compact form of the record on the Lease, and its conversion from and to `ha::Record`.
 //!
-//! It omits what no decision in the model depends on: nodes (each member has its own), UIDs, the number of
-//! past terms, and their epochs. It also omits terms that started no new timeline, because they change
-//! neither the timeline history nor the highest timeline.
+//! The compact form omits what no decision in the model depends on: nodes (each member has its own), UIDs,
+//! and the number and epochs of past terms. A term is one leader's epoch. The form also omits terms that
+//! started no new timeline, because they change neither the timeline history nor the highest timeline.
 
 use std::sync::Arc;
 
@@ -14,20 +14,20 @@ use crate::member_index::{MemberIndex, MemberSet};
 pub struct ModelElectorate {
     /// The standbys.
     pub members: MemberSet,
-    /// How many standbys must flush a commit (w).
+    /// How many standbys must flush a commit. `docs/protocol.md` calls this number w.
     pub acks: u8,
     /// The leader in whose term the electorate was created.
     pub leader: MemberIndex,
 }
 
 impl ModelElectorate {
-    /// Whether a commit is acknowledged once these members have flushed it.
+    /// Whether a commit is acknowledged once the members in `flushed` have flushed it.
     pub fn acknowledged_by(&self, flushed: MemberSet) -> bool {
         self.members.iter().filter(|who| flushed.contains(*who)).count() >= usize::from(self.acks)
     }
 
-    /// Whether these seals prevent any further commit in this electorate. That takes the seal of its leader,
-    /// or of N − w + 1 of its N standbys, where w is `acks`.
+    /// Whether the seals of the members in `sealed` prevent any further commit in this electorate. They do if
+    /// the electorate's leader has sealed, or if fewer than `acks` of its standbys are left unsealed.
     pub fn satisfied_by(&self, sealed: MemberSet) -> bool {
         let seals = self.members.iter().filter(|who| sealed.contains(*who)).count();
         sealed.contains(self.leader)
@@ -76,12 +76,12 @@ pub struct Term {
 pub struct ModelRecord {
     pub epoch: u8,
     pub leader: MemberIndex,
-    /// Identifies the run of the leader's supervisor, its *life*.
+    /// Identifies the leader's life.
     pub boot: u8,
     pub timeline: u8,
     /// Where `timeline` forked from its parent.
     pub fork: Option<u8>,
-    /// An election needs enough seals in each of these.
+    /// An election needs enough seals in each of these electorates.
     pub electorates: Vec<ModelElectorate>,
     /// Whether enough standbys have flushed the first WAL record of this epoch.
     pub committed: bool,
@@ -139,7 +139,7 @@ impl ModelRecord {
         real
     }
 
-    /// Converts a real record. `None` if it has no leader, or names a leader that the model lacks.
+    /// Converts a real record. `None` if it has no leader, or names a leader that is not in the model.
     pub fn of(real: &ha::Record) -> Option<Arc<Self>> {
         let leader = real.leader.as_ref()?;
         let electorates = real
@@ -177,7 +177,7 @@ impl ModelRecord {
     }
 }
 
-/// Converts a number to a byte. All numbers in the model fit, and a larger one would become `u8::MAX`.
+/// Converts a number to `u8`, saturating at `u8::MAX`. All numbers in the model fit.
 pub fn small(number: impl TryInto<u8>) -> u8 {
     number.try_into().unwrap_or(u8::MAX)
 }

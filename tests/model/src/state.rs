@@ -1,7 +1,8 @@
 //! The state of the modeled cluster, and its canonical form.
 //!
-//! A step from one state to the next is an action of an agent, a crash, or an event in PostgreSQL, the
-//! network, the API server or a client. There is no time, so any timeout may have expired in any state.
+//! One step leads from a state to the next. A step is an agent's action, a crash, or an event in PostgreSQL,
+//! the network, the API server or a client. Time is not modeled, so any timeout may have expired in any
+//! state.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::record::{ModelElectorate, ModelRecord, Quorum, Term};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModelUpstream {
     pub member: MemberIndex,
-    /// Identifies the run of the leader's supervisor, its *life*.
+    /// Identifies the leader's life.
     pub boot: u8,
     /// The leader's epoch.
     pub epoch: u8,
@@ -28,10 +29,10 @@ pub struct ModelPrimary {
     pub first: u8,
     /// The `synchronous_standby_names` in effect. While `next` is set, this is the old value.
     pub names: Quorum,
-    /// A new `synchronous_standby_names` that only some processes may be using so far (P13).
+    /// A new `synchronous_standby_names` that may not have reached every PostgreSQL process yet (P13).
     pub next: Option<Quorum>,
     /// The end of the log when `names` took effect. Any WAL position that the agent reads from this server
-    /// afterward is at least this.
+    /// afterward is at least `since`.
     pub since: u8,
     /// Whether the gate is open, so that clients can connect.
     pub open: bool,
@@ -46,7 +47,8 @@ pub enum ModelServer {
     Standby {
         upstream: Option<ModelUpstream>,
     },
-    /// Recovery has not ended yet. `timeline` and `names` apply once it has.
+    /// Recovery has not ended yet. When it ends, the server becomes a primary on `timeline`, with `names` as
+    /// its `synchronous_standby_names`.
     Promoting {
         timeline: u8,
         names: Quorum,
@@ -63,11 +65,12 @@ pub struct ModelStream {
     pub flushed: u8,
     /// The position in the last reply that reached the primary.
     pub replied: u8,
-    /// False once the standby has disconnected, until the primary notices. The last reply may still arrive.
+    /// False once the standby has disconnected. The stream exists until the primary notices the disconnect,
+    /// and the standby's last reply may still arrive until then.
     pub open: bool,
 }
 
-/// A member's announcement that it has sealed, with the end of its log.
+/// A member's announcement of its seal and of the position where its log ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModelSealReport {
     /// The member acknowledges no WAL of an epoch below this one.
@@ -82,7 +85,7 @@ pub struct ModelSealReport {
     pub released: Option<u8>,
 }
 
-/// Proof that this agent's compare-and-swap of the record succeeded.
+/// A fence token: the proof that an agent's compare-and-swap of the record succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Token {
     pub epoch: u8,
@@ -114,11 +117,11 @@ pub struct ModelMember {
     pub stream: Option<ModelStream>,
     /// The record that the agent last read.
     pub known: Option<u8>,
-    /// The record that this agent has swapped in. Set only while the API server's answer is on its way.
+    /// The record that this agent wrote by compare-and-swap. Set until the API server's answer arrives.
     pub unanswered: Option<u8>,
-    /// The proof of a successful write, until a promotion or start uses it.
+    /// Set from the answer to a successful swap until a promotion or a start as primary uses the token.
     pub token: Option<Token>,
-    /// Set while the server is stopped in order to be rewound to the leader of this epoch.
+    /// Set while the server is stopped for a rewind. Holds the epoch of the leader to rewind to.
     pub to_rewind: Option<u8>,
     /// An outdated seal report of this member that a peer may still rely on.
     pub outlived: Option<ModelSealReport>,
@@ -197,7 +200,7 @@ impl Violation {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ModelState {
-    /// If [`Bound`] asks for fewer members than fit here, the unused entries keep their default value.
+    /// If [`Bound`] asks for fewer than three members, the unused entries keep their default value.
     pub members: PerMember<ModelMember>,
     /// The versions of the record that are still referenced, oldest first. The last one is the current one.
     pub records: Vec<Arc<ModelRecord>>,
@@ -211,7 +214,7 @@ pub struct ModelState {
 }
 
 impl ModelState {
-    /// A healthy cluster in epoch 1: `pg-0` leads with an open gate, the others stream.
+    /// A healthy cluster in epoch 1: `pg-0` leads with an open gate, and the other members stream from it.
     pub fn healthy(bound: &Bound) -> Self {
         let standbys: MemberSet =
             MemberIndex::first(bound.members).filter(|who| *who != MemberIndex::A).collect();
@@ -293,9 +296,9 @@ impl ModelState {
         self.renumber_log();
     }
 
-    /// Drops each `outlived` report that is too old to count in any future election. An agent that knows only
-    /// an older record could still react to the report, but only by sealing itself. It may seal at any time
-    /// anyway, so the model loses no behavior.
+    /// Drops each outdated seal report (`outlived`) that is too old to count in any future election. An agent
+    /// with an outdated copy of the record could still react to the report, but only by sealing itself. An
+    /// agent may seal at any time anyway, so the model loses no behavior.
     fn forget_outlived(&mut self, bound: &Bound) {
         let epoch = self.record().map_or(0, |record| record.epoch);
         for who in MemberIndex::ALL {
@@ -319,7 +322,7 @@ impl ModelState {
         mark(newest);
         for who in MemberIndex::ALL {
             let member = self.members.of_mut(who);
-            // Keep `last_record` even if `known` is newer, because a restarted agent falls back to it.
+            // Keep `last_record` even if `known` is newer, because a restarted agent loses `known`.
             mark(member.known);
             mark(member.unanswered);
             mark(member.last_record);

@@ -1,5 +1,4 @@
-//! Lists the steps that the model checker can take from a state of the protocol's model. `effects.rs` applies
-//! them.
+//! Lists the steps that the model checker can take from a given state. `effects.rs` applies the steps.
 
 use std::sync::Arc;
 
@@ -25,7 +24,8 @@ pub enum ModelStep {
     Receive(MemberIndex),
     /// A standby's reply reaches its primary.
     Reply(MemberIndex),
-    /// A standby's connection ends or, if it has already ended, the primary notices that.
+    /// The primary drops a standby's connection. Either the connection breaks now, or the primary notices
+    /// that the standby closed it earlier.
     Disconnect(MemberIndex),
     /// All processes of the primary have picked up the new `synchronous_standby_names`.
     NamesInForce(MemberIndex),
@@ -151,7 +151,7 @@ impl ProtocolModel {
         steps.push(ModelStep::PodDies(who));
     }
 
-    /// Whether the action passes the agent's last checks before it acts, and stays within the bound.
+    /// Whether the action stays within `bound` and passes the real agent's last checks before it acts.
     fn is_possible(&self, state: &ModelState, who: MemberIndex, act: &ModelAction) -> bool {
         let member = state.members.of(who);
         let standby = matches!(member.server, ModelServer::Standby { .. });
@@ -201,8 +201,9 @@ impl ProtocolModel {
 
     pub fn after(&self, state: &ModelState, step: &ModelStep) -> ModelState {
         let mut next = state.clone();
-        // If the step changes the member's seal report, keep the old one in `outlived`: peers may still rely
-        // on it. Other members' reports cannot change, because each depends only on its member's volume.
+        // A seal report announces a member's seal and the end of its log. If the step changes the report,
+        // keep the old one in `outlived`, because peers may still rely on it. Only the acting member's report
+        // can change, because a report depends only on its own member's volume.
         let (who, before) = (step.who(), self.decider.announcement(state, step.who()).report);
         next.apply_step(self, step);
         if next.broken.is_none() {

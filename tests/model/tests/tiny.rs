@@ -1,6 +1,6 @@
-//! Runs those searches of the model checker that are fast even in a debug build. A *bound* limits a search's
-//! members, epochs and faults. A *mutation* switches a protocol rule off, so the search must find a
-//! violation.
+//! Runs the model checker's small searches, which are fast even in a debug build. A *bound* limits the
+//! members, epochs and faults of a search. A *mutation* switches a protocol rule off, and the search must
+//! then find a violation.
 
 use model::{Bound, ModelMutation, check};
 

@@ -1,7 +1,7 @@
 //! Checks that the diagram in `docs/protocol.md` shows exactly the phase transitions that a member can make.
 //!
-//! The test collects transitions from the model checker, on a small cluster with few faults, and from some
-//! seeds of the simulator, which has more members, epochs and faults. Together they must match the diagram.
+//! The test collects transitions from two sources. The model checker covers a small cluster with few faults.
+//! Some seeds of the simulator add more members, epochs and faults. The union must match the diagram.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ fn phase(world: &World, m: usize) -> Option<MemberPhase> {
     let member = world.members.get(m)?;
     let pod = member.pod.as_ref();
     let known = pod.and_then(|pod| pod.agent.as_ref()?.known.as_ref()).map(|known| &known.record);
-    // Like `decide`, ignore a record that is older than the one in the member's promise.
+    // Like `ha::decide`, ignore the agent's record if it is older than the record in the member's promise.
     let record =
         [member.promise.last_record.as_ref(), known].into_iter().flatten().max_by_key(|one| one.epoch);
     let server = match (member.primary(), member.standby()) {

@@ -1,8 +1,8 @@
-//! Simulates the kubelets and agents of one cluster: pods get addresses and become ready, one member leads,
-//! the record and the EndpointSlices are written, and the operator's requests are followed.
+//! Simulates the kubelets and agents of one cluster. The fake kubelets give pods addresses and mark them
+//! ready. The fake agents choose a leader, write the record and the EndpointSlices, and obey the operator.
 //!
-//! The simulation is deterministic: the leader changes only when the operator requests a switchover, and not
-//! when the leader's pod is missing. So the same writes of an operator always lead to the same state.
+//! The simulation is deterministic, so the same writes by the operator always lead to the same state. The
+//! leader changes only when the operator requests a switchover. A missing leader pod causes no failover.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 use crate::world::{OperatorWorld, POD};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(150);
-/// An image with this in its name cannot be pulled.
+/// An image whose name contains this string cannot be pulled.
 pub const MISSING_IMAGE: &str = "no-such";
 /// The scheduler's message for a pod that fits no node.
 pub const NO_NODE: &str = "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector.";
@@ -200,7 +200,7 @@ fn next_record(
     Some(next)
 }
 
-/// Points the slices at the leader and its standbys.
+/// Points the write Service's EndpointSlice at the leader, and the read Service's at the standbys.
 async fn publish(
     world: &OperatorWorld,
     cluster: &PostgresCluster,

@@ -1,4 +1,4 @@
-//! Polls a condition until a timeout. The panic message says what was seen last.
+//! Polls a condition until it holds. On a timeout, panics with the last value that was seen.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub async fn until_within<T, E: Debug>(
     }
 }
 
-/// Repeats `check` for this long, and panics at the first `Err`.
+/// Repeats `check` for the duration `during`, and panics at the first `Err`.
 pub async fn always<E: Debug>(during: Duration, what: &str, mut check: impl AsyncFnMut() -> Result<(), E>) {
     let started = Instant::now();
     while started.elapsed() < during {

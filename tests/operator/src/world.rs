@@ -1,4 +1,4 @@
-//! The API server with a separate namespace for each test, and functions to read and write objects in it.
+//! Gives each test its own namespace in the API server, with functions to read and write objects there.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::wait;
 /// The environment variable with the path of the API server's kubeconfig.
 pub const KUBECONFIG: &str = "MATRIARCH_API_SERVER_KUBECONFIG";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The identity of the operator under test. It has only the rights that the chart gives it.
+/// The user that the operator under test runs as. It has only the rights that the Helm chart grants.
 pub const IDENTITY: &str = "system:serviceaccount:matriarch-system:matriarch-operator";
 
 /// One test's view of the API server.
 #[derive(Clone)]
 pub struct OperatorWorld {
-    /// Makes API calls as administrator, or as another user in a view that [`Self::as_user`] returned.
+    /// Makes API calls as the administrator. If [`Self::as_user`] created this view, it calls as that user.
     pub calls: Calls,
     pub namespace: String,
 }
@@ -134,7 +134,7 @@ impl OperatorWorld {
         wait::until(&what, async || self.get(kind, name).await.map(drop).ok_or("missing")).await;
     }
 
-    /// Waits until the object exists with another UID than `old`.
+    /// Waits until the object exists with a UID other than `old`.
     pub async fn wait_for_replacement(&self, kind: &ResourceKind, name: &str, old: Option<String>) {
         wait::until(&format!("another {} {name}", kind.kind), async || {
             let uid = self.object_uid(kind, name).await;
@@ -182,7 +182,8 @@ impl OperatorWorld {
         found.map_or_else(<_>::default, |found| (found.status, found.reason, found.message))
     }
 
-    /// Waits until a condition has this status, and each of `pieces` equals its reason or is in its message.
+    /// Waits until the condition `type_` has this status and matches every string in `pieces`. A string
+    /// matches if it equals the condition's reason or occurs in the message.
     pub async fn wait_for_condition(&self, name: &str, type_: &str, status: &str, pieces: &[&str]) -> String {
         let what = format!("{type_}={status} with {pieces:?}");
         wait::until(&what, async || {

@@ -1,4 +1,4 @@
-//! Checks the assumptions of the adapters in `crates/kubernetes` against a real API server.
+//! Checks that a real API server behaves as the code in `crates/kubernetes` assumes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,8 @@
-//! Tests two sorts of PostgresBackup: one shows a backup that the leader reports, one is a user's request.
+//! Tests the two uses of a PostgresBackup object. The operator creates one for each backup that the leader
+//! reports. A user creates one to request a backup.
 //!
-//! Fails if the operator cannot create the first sort, or if the admission policy lets it create the second.
+//! Fails if the operator cannot create an object for a reported backup, or if the admission policy lets the
+//! operator create a request.
 
 use api::PostgresBackup;
 use api::backups::{BackupPhase, BackupRequest};
@@ -16,7 +18,7 @@ use serde_json::{Value, json};
 use crate::fixtures::cluster_without_agents;
 use crate::world::{self, IDENTITY, OperatorWorld};
 
-/// Returns the context of an operator with the rights that the chart grants.
+/// Returns a `BackupsContext` that has only the rights that the Helm chart grants the operator.
 pub(crate) async fn context(world: &OperatorWorld) -> BackupsContext {
     let calls = world.as_user(IDENTITY).await.calls;
     BackupsContext::new(
@@ -80,7 +82,7 @@ async fn backups_are_shown_and_requests_passed_on() {
     let both = [("now".to_owned(), done), ("pg-20261220-010000f".to_owned(), done)];
     assert_eq!(list().await, both);
 
-    // A deleted object is created again, because its backup is still in the repository.
+    // The operator recreates a deleted PostgresBackup while the backup is still in the repository.
     objects.delete("pg-20261220-010000f", &DeleteParams::default()).await.unwrap();
     reconcile().await;
     assert_eq!(list().await, both);

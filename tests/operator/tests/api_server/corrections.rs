@@ -1,8 +1,11 @@
-//! Until a cluster has data, every field of its spec may be corrected, and the operator updates pods, claims
-//! and the members' settings. Once there is data, the same edits are refused.
+//! Until a cluster has data, a user may correct every field of its spec. The operator then updates the pods,
+//! the PersistentVolumeClaims and the members' settings. Once there is data, the same edits are refused.
 //!
-//! Fails if the CRD forbids a change too early, the operator keeps the version or image that it chose before
-//! the correction, the operator waits for a pod to be ready before replacing it, or a claim is not recreated.
+//! Fails if the CRD forbids a change too early, or if the operator:
+//!
+//! - keeps the version or image that it chose before the correction;
+//! - waits for a pod to be ready before replacing it;
+//! - does not recreate a claim.
 
 use api::names;
 use api::settings::MemberSettings;

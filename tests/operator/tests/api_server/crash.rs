@@ -1,8 +1,8 @@
-//! Each run crashes the operator after a different one of its writes, before the response arrives, and lets
-//! another operator continue. The final state must equal that of a run without a crash.
+//! Crashes the operator right after one of its writes, before the response arrives, and lets a new operator
+//! continue. Each run picks a different write. The final state must equal that of a run without a crash.
 //!
-//! Fails if a decision depends on the operator's memory, a repeated write is refused, or the record is
-//! created after the first volume.
+//! Fails if a decision depends on the operator's in-memory state, if a repeated write is refused, or if the
+//! record is created after the first volume.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -19,13 +19,13 @@ use crate::world::{self, OperatorWorld};
 /// An upper bound for the operator's writes after one [`UserAction`].
 const MAX_WRITES: usize = 80;
 const CONCURRENT_RUNS: usize = 4;
-/// Unless `MATRIARCH_EVERY_STEP` is set, a crash is tested after only one in this many writes. Which ones
-/// depends on the current minute.
+/// Only every Nth write is tested as a crash point, where N is this value. The current minute determines the
+/// first such write. Set `MATRIARCH_EVERY_STEP` to test every write.
 const SAMPLING_INTERVAL: usize = 3;
 /// The operator counts as settled after this long without a write.
 const QUIET_TIME: Duration = Duration::from_millis(700);
 
-/// The test crashes the operator while it carries out one of these changes by a user.
+/// A change that a user makes. The test crashes the operator while the operator carries out the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UserAction {
     Create,
@@ -139,7 +139,7 @@ async fn crash_at_each_write(action: UserAction) {
     }
 }
 
-/// Returns a filter for the writes after which the operator crashes.
+/// Returns a filter that selects the write counts at which the test crashes the operator.
 fn is_chosen() -> impl Fn(&usize) -> bool {
     let share = if std::env::var_os("MATRIARCH_EVERY_STEP").is_some() { 1 } else { SAMPLING_INTERVAL };
     let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;

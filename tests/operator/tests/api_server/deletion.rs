@@ -1,7 +1,8 @@
-//! Deletion is ordered: pods stop first, while the objects that they need still exist. Retained objects stay
-//! and are adopted again, and objects of other owners are not deleted (K15).
+//! Tests the deletion of a cluster. Pods stop first, while the objects that they need still exist. With
+//! `deletionPolicy: Retain`, the volumes, the record and the credentials stay, and a new cluster of the same
+//! name adopts them. Objects that do not belong to the cluster are never deleted (K15).
 //!
-//! Fails if a Secret or the record is deleted before the last pod is gone, or a retained object has an owner.
+//! Fails if a Secret or the record is deleted while a pod still exists, or if a retained object has an owner.
 
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ async fn k15_pods_stop_before_anything_that_they_need_goes() {
             if stopping && names == ["pg-1"] { Ok(()) } else { Err((names, stopping)) }
         })
         .await;
-        // Check for longer than the operator's requeue interval.
+        // The cluster must remain for longer than the operator's requeue interval of 5 s.
         wait::always(Duration::from_secs(6), "a cluster that waits", async || {
             world.get(&world::CLUSTER, "pg").await.map(drop).ok_or("gone")
         })

@@ -1,7 +1,8 @@
-//! The operator restores each deleted or edited object of a cluster, or reports it in a condition. At rest it
-//! requeues only every ten minutes, so an earlier repair proves that a watch saw the change.
+//! When an object of a cluster is deleted or edited, the operator restores it or reports it in a condition.
+//! An idle cluster is requeued only every ten minutes, so a faster repair proves that a watch saw the change.
 //!
-//! Fails if a kind is not watched, or if an apply is skipped although another writer changed the object.
+//! Fails if the operator does not watch some kind of object, or if it skips a server-side apply although
+//! another writer changed the object.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,11 @@ use crate::world::{self, OperatorWorld, ResourceKind};
 
 const QUIET_MS: u64 = 400;
 const QUIET_TIME: Duration = Duration::from_millis(QUIET_MS);
-/// How long an old pod takes to stop. The StatefulSet controller fails to create the new pod meanwhile, and
-/// its back-off grows to ten seconds or more.
+/// How long an old pod takes to stop. During this time the StatefulSet controller keeps failing to create the
+/// new pod, and its back-off grows to ten seconds or more.
 const SLOW_STOP: Duration = Duration::from_secs(13);
-/// The new pod must exist within this time. While a pod is missing, the operator requeues every five seconds
-/// and makes the StatefulSet controller retry.
+/// The new pod must exist this soon after the old pod is gone. The operator requeues every five seconds, and
+/// makes the StatefulSet controller retry when it finds the pod missing.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(6);
 
 async fn cluster_at_rest(name: &str) -> (OperatorWorld, TestOperator, FakeAgents) {
@@ -39,7 +40,7 @@ async fn wait_until_restored(
 ) {
     wait::until(&format!("the state before {what}"), async || {
         let mut now = dump(world).await;
-        // Ignore the claim that is left after a test raised `replicas`: removed members keep their claims.
+        // This claim is left after a test sets `replicas: 4`, because removed members keep their claims.
         now.remove("PersistentVolumeClaim/pgdata-pg-3");
         let differs = difference(before, &now);
         if differs.is_empty() { Ok(()) } else { Err(differs) }
@@ -218,8 +219,8 @@ async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
     world.wait_until_healthy("pg").await;
 }
 
-/// While a pod is missing, the operator must patch the StatefulSet, so that the StatefulSet controller
-/// retries at once (decision 25).
+/// While a pod is missing, the operator must patch the StatefulSet. The patch makes the StatefulSet
+/// controller retry at once instead of waiting out its back-off (decision 25).
 #[tokio::test]
 async fn a_pod_is_recreated_soon_after_its_predecessor_stopped_slowly() {
     let (world, _operator, _agents) = cluster_at_rest("slow-stop").await;

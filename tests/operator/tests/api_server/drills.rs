@@ -1,8 +1,8 @@
 //! A restore drill tests backups by restoring them into a temporary cluster. The operator must create and
-//! delete that cluster even if it restarts in between, and must touch no other cluster.
+//! delete that cluster, even if the operator restarts in between. It must touch no other cluster.
 //!
-//! Fails if the operator lacks the right to create or delete the drill's PostgresCluster, or has the right to
-//! delete a user's.
+//! Fails if the operator lacks the right to create or delete the drill's PostgresCluster, or if it has the
+//! right to delete a user's PostgresCluster.
 
 use api::conditions::{reasons, types};
 use api::{PostgresCluster, RestoreDrillStatus};
@@ -18,7 +18,7 @@ use crate::world::{IDENTITY, OperatorWorld};
 
 const DRILL_CLUSTER: &str = "pg-drill";
 
-/// Runs one step with a new operator, which remembers nothing of earlier steps.
+/// Reconciles once with a new context, as if the operator had just restarted.
 async fn step(world: &OperatorWorld) -> RestoreDrillStatus {
     Box::pin(reconcile_backups(&context(world).await, &world.namespace, "pg")).await.unwrap();
     world.status("pg").await.restore_drill.unwrap_or_default()
@@ -71,7 +71,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     assert!(temporary(&world).await.is_none(), "it is cleaned up");
     assert!(step(&world).await.running.is_none(), "the next one is not due yet");
 
-    // A user's cluster happens to have the name of the temporary one.
+    // A user's cluster happens to have the same name as the drill's temporary cluster.
     let theirs = world.create(DRILL_CLUSTER, minimal_spec()).await;
     make_due(&world).await;
     step(&world).await;

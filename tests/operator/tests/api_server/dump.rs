@@ -35,7 +35,7 @@ pub(crate) async fn dump(world: &OperatorWorld) -> Dump {
             objects.insert(format!("{}/{name}", kind.kind), object);
         }
     }
-    // Kubernetes creates these in every namespace.
+    // Kubernetes creates these two objects in every namespace.
     objects.remove("ServiceAccount/default");
     objects.remove("ConfigMap/kube-root-ca.crt");
     objects.retain(|key, object| {
@@ -46,7 +46,7 @@ pub(crate) async fn dump(world: &OperatorWorld) -> Dump {
     let mut normalized = Dump::new();
     for (key, object) in objects {
         let mut object = normalize(&placeholders, object);
-        // Endpoints are ordered by their random addresses, so sort them again now that those are replaced.
+        // Endpoints were ordered by their random addresses. Those are placeholders now, so sort again.
         if let Some(endpoints) = object["endpoints"].as_array_mut() {
             endpoints.sort_by_key(ToString::to_string);
         }
@@ -135,7 +135,7 @@ fn normalize(placeholders: &Placeholders, value: Value) -> Value {
 
 fn normalize_map(placeholders: &Placeholders, map: Map<String, Value>) -> Map<String, Value> {
     let secret = map.get("kind").is_some_and(|kind| kind == world::SECRET.kind);
-    // Kubernetes writes the status of these kinds asynchronously.
+    // Ignore the status of these kinds, because Kubernetes writes it asynchronously.
     let foreign = [world::POD, world::STATEFUL_SET, world::BUDGET, world::CLAIM]
         .iter()
         .any(|kind| map.get("kind").is_some_and(|there| there == kind.kind));
@@ -163,7 +163,7 @@ fn decode(base64: &str) -> String {
     String::from_utf8(bytes.0).unwrap()
 }
 
-/// Replaces the remaining UIDs, which belong to deleted objects.
+/// Replaces the UIDs that have no entry in `Placeholders`. They belong to deleted objects.
 fn replace_uids(text: &str) -> String {
     let is_uid = |word: &str| {
         word.len() == 36

@@ -1,4 +1,5 @@
-//! Runs two operator processes: one leads, and the other waits and takes over when the first is killed.
+//! Tests the leader election among operator processes. One operator leads. A second one waits, and takes over
+//! when the first is killed.
 //!
 //! Fails if an operator reconciles without leading, or if the Lease is never taken over.
 
@@ -13,7 +14,7 @@ use crate::fixtures::spec_with_instances;
 use crate::wait;
 use crate::world::{self, KUBECONFIG, OperatorWorld};
 
-/// The Lease expires after 15 s without a renewal, and is checked every 2 s.
+/// The operators' Lease expires after 15 s without a renewal, and a waiting operator checks it every 2 s.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct OperatorProcess {

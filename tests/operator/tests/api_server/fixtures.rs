@@ -8,7 +8,7 @@ use crate::fake_agents::FakeAgents;
 use crate::operator_process::TestOperator;
 use crate::world::OperatorWorld;
 
-/// The smallest spec. The schema's default gives it three members.
+/// The smallest valid spec. `instances` defaults to 3.
 pub(crate) fn minimal_spec() -> Value {
     json!({"storage": {"size": "1Gi"}})
 }
@@ -39,7 +39,7 @@ pub(crate) async fn settled_cluster(
     (world, operator, agents)
 }
 
-/// Creates a settled cluster of one member, and stops its agents.
+/// Creates a cluster of one member, waits as [`settled_cluster`] does, and then stops the fake agents.
 pub(crate) async fn cluster_without_agents(topic: &str) -> (OperatorWorld, TestOperator) {
     let (world, operator, agents) = settled_cluster(topic, spec_with_instances(1), 500).await;
     drop(agents);

@@ -1,8 +1,9 @@
-//! The operator maintains a NetworkPolicy for the members, unless the spec disables it or the user has a
-//! policy for them.
+//! The operator maintains a NetworkPolicy for the members, unless the spec disables it or a user's own
+//! NetworkPolicy selects the members.
 //!
-//! Fails if the operator's policy stays after `enabled: false`, if it opens a port that the user's policy
-//! closes, or if the operator watches only its own policies.
+//! Fails if the operator keeps its policy after `enabled: false`, or if it watches only its own policies.
+//! Also fails if the operator's policy stays beside a user's policy, where it would open ports that the user
+//! closed.
 
 use api::names;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Checks the objects that the operator creates for the smallest manifest and for each one in `examples/`.
 //!
-//! Fails if an owner reference is missing, `pgwrite` or `pgread` has a selector, or a Role is too broad.
+//! Fails if an owner reference is missing, a Role is too broad, or the write or read Service has a selector.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-/// Whether the object outlives a cluster that is deleted with `Retain`, and therefore has no owner (K15).
+/// Whether the object stays when a cluster with `deletionPolicy: Retain` is deleted. Such an object has no
+/// owner reference (K15).
 fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
     kind == "Lease"
         || kind == "PersistentVolumeClaim"
@@ -29,7 +30,7 @@ fn is_kept(kind: &str, name: &str, cluster: &str) -> bool {
             .contains(&name.to_owned())
 }
 
-/// Asserts that the cluster owns every object with its label, except those of `is_kept`, which have no owner.
+/// Asserts that each object with the cluster's label is owned by the cluster, or by nobody if `is_kept`.
 async fn assert_owners(world: &OperatorWorld, cluster: &PostgresCluster) {
     let name = cluster.name_any();
     for kind in world::KINDS {
@@ -83,7 +84,7 @@ fn services_of(cluster: &PostgresCluster) -> (String, String) {
     (write, spec.read.name.clone().unwrap_or_else(|| names::read_service(&name)))
 }
 
-/// The write and read Services have no selector, and each has the port name of its EndpointSlice (K1, K2).
+/// The write and read Services must have no selector, and must use their EndpointSlice's port name (K1, K2).
 async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &str) {
     let headless: Service = world.api().get(&names::headless_service(name)).await.unwrap();
     let headless = headless.spec.unwrap();
@@ -105,7 +106,8 @@ async fn assert_services(world: &OperatorWorld, name: &str, write: &str, read: &
     }
 }
 
-/// The URIs must have keepalive and timeout settings, so that connections to a vanished node end (K6).
+/// The connection URIs in the app Secret must set keepalives and timeouts, so that a client's connection to a
+/// vanished node ends (K6).
 async fn assert_secrets(world: &OperatorWorld, cluster: &PostgresCluster, write: &str) {
     let name = cluster.name_any();
     let data = |secret: Secret| -> BTreeMap<String, String> {
@@ -265,10 +267,11 @@ async fn every_example_has_its_objects() {
     }
 }
 
-/// Argo CD assigns objects to an application by the label `app.kubernetes.io/instance`, which we set to the
-/// cluster's name. An application often has the same name, so Argo CD would prune the cluster's objects.
+/// Argo CD assigns objects to an application by the label `app.kubernetes.io/instance`. The operator sets
+/// that label to the cluster's name, which is often the application's name too. Argo CD would then treat the
+/// cluster's objects as part of the application, and prune them because they are not in Git.
 ///
-/// Fails if a claim, a Secret with a password or the record's Lease lacks the annotations against pruning.
+/// Fails if a claim, a password Secret or the record's Lease lacks the annotations that prevent pruning.
 #[tokio::test]
 async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
     let (world, _operator, _agents) = healthy_cluster("gitops", spec_with_instances(2)).await;
@@ -290,13 +293,14 @@ async fn argo_cd_deletes_nothing_that_outlives_a_cluster() {
                 }
             }
         }
-        // The six objects are two claims, the Lease, two Secrets with passwords, and the authority's Secret.
+        // The six objects are two claims, the Lease, two Secrets with passwords, and the CA's Secret.
         if kept == 6 && bare.is_empty() { Ok(()) } else { Err((kept, bare)) }
     })
     .await;
 }
 
-/// Fails if the operator replaces the user's password, or writes to a Secret that has another purpose.
+/// Fails if the operator replaces the password in a Secret that the user created first. Also fails if it
+/// writes to an unrelated Secret that merely has the name of the app Secret.
 #[tokio::test]
 async fn a_secret_with_a_password_that_was_there_first_is_adopted() {
     let world = OperatorWorld::new("adopted").await;
