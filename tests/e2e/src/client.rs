@@ -1,7 +1,8 @@
 //! Runs the test client in a pod, and reads its results.
 //!
-//! The client's writers log every attempt to write; the basic workload inserts single rows. A gap is a pause
-//! between a writer's acknowledged writes. To judge the logs means to compare them with the database.
+//! The client runs several writers, and each writer logs every attempt to write. The basic workload inserts
+//! single rows. A *gap* is a pause between two acknowledged writes of one writer. *Judging* the logs means
+//! comparing them with the database.
 
 mod verdict;
 
@@ -22,20 +23,20 @@ pub(crate) use verdict::{Judgement, Verdict, gaps, list};
 const PORT: u16 = 8080;
 /// Timeout from the creation of the pod to its first acknowledged writes.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for writes to resume after a fault. Only a client that hangs takes this long.
+/// Timeout for writes to resume after a fault. Only a hang takes this long.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the client to compare many rows with the database.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between fresh connections, each of which makes one write. A shorter one would measure gaps
-/// more precisely, but two cores cannot sustain a much higher rate.
+/// The interval between fresh connections, each of which makes one write. A shorter interval would measure
+/// gaps more precisely, but a machine with two cores cannot sustain a much higher rate.
 const FRESH_INTERVAL: &str = "50ms";
-/// How many fresh connections may be open at once: enough to keep opening new ones at that interval even if
-/// each hangs for two seconds.
+/// How many fresh connections may be open at once. With this limit, the client can open a connection every
+/// `FRESH_INTERVAL` even if each connection hangs for two seconds.
 const FRESH_AT_ONCE: &str = "40";
 /// The interval between writes on the kept (long-lived) connection.
 const KEPT_INTERVAL: &str = "5ms";
-/// The interval of the additional workloads: transfers, appends and deletions. It is long, because gaps are
-/// measured only on the inserts of single rows.
+/// The interval between writes of the additional workloads: transfers, appends and deletions. It can be long,
+/// because gaps are measured only on the inserts of single rows.
 const COMPOUND_INTERVAL: &str = "50ms";
 
 /// What a PostgreSQL server reports about itself.
@@ -61,22 +62,22 @@ pub(crate) struct ClientOptions {
     pub(crate) only_kept: bool,
     /// Also runs transfers between accounts, appends to lists and deletions, besides inserting single rows.
     pub(crate) all_workloads: bool,
-    /// The client restarts when its node comes back, and keeps its logs. Use this with `only_kept`, because
-    /// attempts on fresh connections that are in flight when the node dies are not logged.
+    /// The client restarts when its node comes back, and keeps its logs. Use this only with `only_kept`: when
+    /// the node dies, fresh connections may have attempts in flight, and those attempts are never logged.
     pub(crate) returns: bool,
-    /// Stores the password with one round of hashing, so that logins need little CPU time.
+    /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
-    /// Members whose `pg_is_in_recovery()` the client records continuously.
+    /// The hosts of members on which the client continuously polls and records `pg_is_in_recovery()`.
     pub(crate) observe: Vec<String>,
-    /// Connects with this Secret instead of the cluster's own.
+    /// Connects with this Secret instead of the cluster's application Secret.
     pub(crate) secret: Option<String>,
-    /// The entry of the Secret to connect with, instead of `libpq-uri`.
+    /// The key in the Secret that holds the connection URI. The default is `libpq-uri`.
     pub(crate) secret_key: Option<&'static str>,
 }
 
 impl ClientOptions {
-    /// Options for a client that runs on the node of `pod` and keeps one connection to that pod, so that it
-    /// still reaches the pod when the node is cut off.
+    /// Options for a client that runs on the node of `pod` and keeps one direct connection to `pod`. This
+    /// client can still reach `pod` when the node is cut off from the network.
     pub(crate) fn beside(cluster: &Cluster, pod: &str, node: Option<String>) -> Self {
         Self { node, host: Some(cluster.member_host(pod)), only_kept: true, ..Self::default() }
     }
@@ -92,7 +93,7 @@ pub(crate) struct ClientPod {
 }
 
 impl ClientPod {
-    /// Starts a client and waits until each of its writers has acknowledgements.
+    /// Starts a client and waits until each of its writers has had a few writes acknowledged.
     pub(crate) async fn start(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions) -> Result<Self> {
         let id = format!("c{}", world.next_number());
         let (namespace, pod) = (cluster.namespace.clone(), format!("client-{id}"));
@@ -167,11 +168,14 @@ impl ClientPod {
         self
     }
 
-    /// Stops the writers, compares their logs with the database through `pgwrite`, and deletes the pod.
+    /// Stops the writers, compares their logs with the primary's database, and deletes the pod.
     ///
-    /// Fails if an acknowledged row is missing or duplicated, a refused or unattempted row exists, or lists
-    /// or accounts do not match their history. Also fails if a former primary acknowledged a write after its
-    /// successor did, or two members acknowledged writes at the same time.
+    /// Fails in any of these cases:
+    /// - An acknowledged row is missing or duplicated.
+    /// - A row exists although its insert was refused or never attempted.
+    /// - The stored lists or account balances do not match the appends and transfers.
+    /// - A former primary acknowledged a write after its successor had acknowledged one.
+    /// - Two members acted as primary on one timeline at the same time.
     pub(crate) async fn finish(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
         self.finish_with_logs(world, cluster).await.map(drop)
     }
@@ -210,7 +214,7 @@ impl ClientPod {
         Ok(judged.found_and_lost())
     }
 
-    /// Like [`Self::finish`], but returns the verdict instead of failing on it.
+    /// Like [`Self::finish`], but returns the verdict and does not fail if the verdict contains violations.
     pub(crate) async fn judge(self, world: &E2eWorld, cluster: &Cluster) -> Result<Verdict> {
         self.stop(world).await?;
         let (mut with, mut missing_logs) = (Vec::new(), Vec::new());
@@ -261,7 +265,7 @@ impl ClientPod {
         serde_json::from_str(&text).with_context(|| format!("read {page} of {}: {text}", self.pod))
     }
 
-    /// Fetches a page of the client through the API server's pod proxy.
+    /// Fetches a page from the client's HTTP server, through the API server's pod proxy.
     async fn text(&self, world: &E2eWorld, page: &str) -> Result<String> {
         let Self { namespace, pod, .. } = self;
         world.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/{page}")).await

@@ -15,13 +15,13 @@ use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-/// Timeout from applying a manifest until the cluster is whole: all members are ready and replicating, and
-/// there is an agreed primary. Only a cluster that hangs takes this long.
+/// Timeout from applying a manifest until the cluster is whole. Whole means that all members are ready, are
+/// replicating, and agree on the primary. Only a hang takes this long.
 pub(crate) const FORM_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout from the end of a fault until the cluster is whole.
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Any longer wait or gap in a client's writes means a hang, not a slow machine.
+/// If a wait or a pause in writes lasts longer than this, the cause is a hang and not a slow machine.
 pub(crate) const HANG_LIMIT: Duration = Duration::from_secs(60);
 
 const MANAGER: &str = "matriarch-e2e";
@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Applies an example, changed by a merge patch.
+    /// Applies the manifest `examples/<file>`, modified by the merge patch `change`.
     pub(crate) async fn from_example(
         world: &E2eWorld,
         namespace: &str,
@@ -52,7 +52,7 @@ impl Cluster {
         Self::apply(world, namespace, manifest).await
     }
 
-    /// Applies `examples/minimal.yaml`, changed by a merge patch.
+    /// Applies `examples/minimal.yaml`, modified by the merge patch `change`.
     pub(crate) async fn minimal(world: &E2eWorld, namespace: &str, change: &Value) -> Result<Self> {
         Self::from_example(world, namespace, "minimal.yaml", change).await
     }
@@ -91,8 +91,8 @@ impl Cluster {
         self.patch(world, &json!({"spec": {"postgres": {"parameters": {name: value.into()}}}})).await
     }
 
-    /// Asks the primary to switch over by editing the members' settings, as the operator does. The operator
-    /// must be down, because it reverts the edit as soon as it runs.
+    /// Requests a switchover by editing the ConfigMap with the members' settings, as the operator would. The
+    /// operator must be down, because a running operator reverts the edit.
     pub(crate) async fn request_switchover(&self, world: &E2eWorld, primary: &str) -> Result<()> {
         let api: Api<ConfigMap> = world.api(&self.namespace);
         let name = names::settings(&self.name);
@@ -111,7 +111,7 @@ impl Cluster {
         deleted.map(drop).with_context(|| format!("delete {}", self.name))
     }
 
-    /// Deletes the resource, and waits until it is gone, so that its name can be used again.
+    /// Deletes the PostgresCluster, and waits until it and its pods are gone, so that the name can be reused.
     pub(crate) async fn delete_and_wait(&self, world: &E2eWorld) -> Result<()> {
         self.delete(world).await?;
         let is_gone = |seen: &ClusterSnapshot| seen.members.is_empty() && seen.cluster.is_none();
@@ -123,8 +123,9 @@ impl Cluster {
         Box::pin(ClusterSnapshot::read(world, &self.namespace, &self.name)).await
     }
 
-    /// Waits until the cluster is whole: all members are ready and replicating, and the record, the label
-    /// `role`, the Service `pgwrite` and the status name the same primary.
+    /// Waits until the cluster is whole:
+    /// - All members are ready and replicating.
+    /// - The record, the `role` label, the write Service and the status name the same primary.
     pub(crate) async fn wait_until_whole(
         &self,
         world: &E2eWorld,
@@ -135,7 +136,8 @@ impl Cluster {
         self.wait_while(world, &what, timeout, |seen| seen.deficiency(instances)).await
     }
 
-    /// Waits until record, label, `pgwrite` and status name the same primary. Members may be missing.
+    /// Waits until the record, the `role` label, the write Service and the status name the same primary. Some
+    /// members may still be missing.
     pub(crate) async fn wait_until_agreed(&self, world: &E2eWorld) -> Result<ClusterSnapshot> {
         let what = format!("{} agreed on its primary", self.name);
         self.wait_while(world, &what, HEAL_TIMEOUT, ClusterSnapshot::disagreement).await
@@ -225,7 +227,7 @@ pub(crate) fn clusters(world: &E2eWorld, namespace: &str) -> Api<kube::core::Dyn
     Api::namespaced_with(world.client.clone(), namespace, &resource)
 }
 
-/// Deletes all clusters of a namespace with their volumes, and all its pods by force.
+/// Deletes all clusters in a namespace together with their volumes, then force-deletes all pods there.
 pub(crate) async fn delete_all(world: &E2eWorld, namespace: &str) -> Result<()> {
     let resources = clusters(world, namespace);
     let list = resources.list(&ListParams::default()).await.context("list clusters")?;
@@ -260,8 +262,10 @@ pub(crate) fn merge(target: &mut Value, change: &Value) {
     }
 }
 
-/// Prints how long something took, and fails above `limit`, which indicates a hang. Above `target` it also
-/// records the period, so that the members' logs of that period are printed after the scenario.
+/// Prints how long something took. Fails if `took` exceeds `limit`, which indicates a hang.
+///
+/// If `took` exceeds `target`, notes the period in `world.slow_periods`. The members' logs of that period are
+/// then printed after the scenario.
 pub(crate) fn report_duration(
     world: &E2eWorld,
     what: &str,

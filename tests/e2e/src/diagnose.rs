@@ -1,4 +1,4 @@
-//! Prints what helps to explain a failed scenario: objects, status pages of the agents, and the ends of logs.
+//! Prints diagnostics for a failed or slow scenario: objects, the agents' status pages, and recent log lines.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::snapshot::ClusterSnapshot;
 use crate::world::E2eWorld;
 
 const LOG_LINES: i64 = 25;
-/// Patroni members get more log lines, because they have no page that explains their decisions.
+/// More lines are printed for Patroni, because it has no status page that explains its decisions.
 const PATRONI_LOG_LINES: i64 = 400;
 /// In these tests only Patroni's pods have this label.
 const PATRONI_LABEL: &str = "application";
@@ -25,7 +25,7 @@ const MAX_EXPLAINED_LINES: usize = 300;
 const NOISE: [&str; 4] =
     ["waiting for WAL", "recovery has paused", "Execute pg_wal_replay_resume", "received SIGHUP"];
 
-/// Prints what the members logged during `when`, except messages about clients. Errors are ignored.
+/// Prints what the members logged during `when`, except messages from client backends. Errors are ignored.
 pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     let seconds = Timestamp::now().as_second().saturating_sub(when.start.as_second()).saturating_add(1);
     let mut lines = Vec::new();
@@ -46,7 +46,7 @@ pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
     }
 }
 
-/// Formats a log line. Returns `None` if it is outside `when`, is about a client, or is [`NOISE`].
+/// Formats a log line. Returns `None` if it is outside `when`, is from a client backend, or is [`NOISE`].
 fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
     let Ok(Value::Object(mut fields)) = serde_json::from_str::<Value>(line) else { return None };
     let mut text = |name: &str| match fields.remove(name) {

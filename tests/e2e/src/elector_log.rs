@@ -1,7 +1,8 @@
-//! Follows the logs of applications that ask their elector sidecar who leads, and checks the answers.
+//! Checks the elector, a sidecar that elects a leader among the pods of any application. A test application
+//! keeps asking its elector who leads, and logs each answer. This module follows those logs.
 //!
-//! Each line has the time before the question, the time after the answer, and the answer. All nodes of the
-//! rig share one clock, so the times of different pods can be compared. A pod **claims** to lead when the
+//! Each log line has the time before the question, the time after the answer, and the answer. All nodes of
+//! the rig share one clock, so the times of different pods can be compared. A pod **claims** to lead when the
 //! answer is its own name.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ use tokio::task::JoinHandle;
 use crate::world::now;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// An application logs an answer every 100 ms. A stream that is silent for this long is opened again.
+/// A log stream is reopened if it is silent for this long. Normally the application logs every 100 ms.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +35,7 @@ pub(crate) struct ElectorAnswer {
 
 type Logs = Arc<Mutex<BTreeMap<String, BTreeSet<ElectorAnswer>>>>;
 
-/// Follows the logs of every pod of an application. Dropping this value stops that.
+/// Follows the logs of every pod of an application, until this value is dropped.
 pub(crate) struct ElectorLog {
     pods: Api<Pod>,
     selector: ListParams,
@@ -49,7 +50,7 @@ impl Drop for ElectorLog {
 }
 
 impl ElectorLog {
-    /// Follows the containers `app` of the pods with this label.
+    /// Follows the log of the container `app` in each pod that has this label.
     pub(crate) fn start(pods: Api<Pod>, label: &str) -> Self {
         let selector = ListParams::default().labels(label);
         let logs = Logs::default();
@@ -57,7 +58,7 @@ impl ElectorLog {
         Self { pods, selector, logs, task }
     }
 
-    /// Returns the pods that run and are not being deleted.
+    /// Returns the pods that are running and are not being deleted.
     pub(crate) async fn running_pods(&self) -> Result<Vec<Pod>> {
         let pods = self.pods.list(&self.selector).await.context("list the application's pods")?;
         let lives = |pod: &Pod| {
@@ -71,13 +72,13 @@ impl ElectorLog {
         Ok(self.running_pods().await?.iter().map(kube::ResourceExt::name_any).collect())
     }
 
-    /// Returns all answers by pod, including those of deleted pods.
+    /// Returns the answers of each pod, including pods that have been deleted.
     pub(crate) fn answers(&self) -> BTreeMap<String, Vec<ElectorAnswer>> {
         let logs = self.logs.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         logs.iter().map(|(pod, answer)| (pod.clone(), answer.iter().cloned().collect())).collect()
     }
 
-    /// Returns the last answer that this pod got, unless it is older than 1.5 s.
+    /// Returns the last answer that this pod got, or `None` if that answer is older than 1.5 s.
     pub(crate) fn last_answer(&self, pod: &str) -> Option<ElectorAnswer> {
         let recent = now() - 1_500_000;
         self.answers().remove(pod)?.pop().filter(|answer| answer.asked > recent)
@@ -168,7 +169,7 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
             let Some(name) = pod.metadata.name else { continue };
             if followed.insert(name.clone()) {
                 let (pods, logs, pod) = (pods.clone(), Arc::clone(&logs), name);
-                // Spawn into the `JoinSet`, so that the stream is aborted together with this task.
+                // Use the `JoinSet`, so that aborting `follow_pods` also aborts this task.
                 streams.spawn(async move {
                     while follow_pod(&pods, &pod, &logs).await.is_continue() {
                         tokio::time::sleep(POLL_INTERVAL).await;
@@ -180,7 +181,7 @@ async fn follow_pods(pods: Api<Pod>, selector: ListParams, logs: Logs) {
     }
 }
 
-/// Reads a pod's log from its start, skipping known answers. Returns `Break` when the pod is gone.
+/// Reads a pod's log from the start, and adds new answers to `logs`. Returns `Break` if the pod is gone.
 async fn follow_pod(pods: &Api<Pod>, pod: &str, logs: &Logs) -> std::ops::ControlFlow<()> {
     use std::ops::ControlFlow::{Break, Continue};
     let what = LogParams { container: Some("app".to_owned()), follow: true, ..LogParams::default() };

@@ -1,7 +1,7 @@
-//! Causes faults and ends them. Each new fault also needs code in [`end_all`] that ends it.
+//! Causes faults and ends them. If you add a fault, also add the code that ends it to [`end_all`].
 //!
-//! A fault is noted in [`ActiveFaults`] before it is caused, so that `end_all` also ends a fault that was
-//! caused only in part. Processes are identified by container and command line, because PIDs may be reused.
+//! A fault is noted in [`ActiveFaults`] before it is caused. So `end_all` can clean up even if causing the
+//! fault fails halfway. Processes are identified by container and command line, because PIDs may be reused.
 
 mod clock;
 mod fault;
@@ -41,15 +41,15 @@ pub(crate) struct ActiveFaults {
     filtered_nodes: BTreeSet<String>,
     /// The node and ID of each container with processes that got SIGSTOP.
     stopped_containers: BTreeSet<(String, String)>,
-    /// The node and ID of each container in the cgroup freezer.
+    /// The node and ID of each container that is frozen with the cgroup freezer.
     frozen_containers: BTreeSet<(String, String)>,
     stopped_kubelets: BTreeSet<String>,
-    /// Nodes whose pods are all in the cgroup freezer.
+    /// Nodes whose pods are all frozen with the cgroup freezer.
     frozen_nodes: BTreeSet<String>,
     slow_nodes: BTreeSet<String>,
     /// The namespace and name of each Lease whose record was edited.
     edited_records: BTreeSet<(String, String)>,
-    /// The namespace, name and original replicas of the operator's Deployment, if it is scaled to 0.
+    /// The namespace, name and original replica count of the operator's Deployment, if it is scaled to 0.
     scaled_down: Option<(String, String, i32)>,
     requested_changes: BTreeSet<requested_changes::RequestedChange>,
     /// The namespace and name of each pod whose clock was stepped.
@@ -74,8 +74,8 @@ impl Fault {
         }
     }
 
-    /// Causes the fault in Matriarch or Patroni. Does nothing for a planned switchover, which each system
-    /// requests in its own way. Operator faults apply to `victim.operator`.
+    /// Causes the fault in Matriarch or Patroni. Does nothing for `Switchover`, because each of the two
+    /// systems has its own way to request one. Operator faults apply to `victim.operator`.
     pub(crate) async fn inject_into(self, world: &E2eWorld, victim: &Victim) -> Result<()> {
         match self {
             Self::Switchover => Ok(()),
@@ -125,7 +125,7 @@ impl Fault {
                 processes::resume(world, &victim.node, &victim.container_id).await
             }
             Self::KubeletFrozen => stop_kubelet(world, &victim.node).await,
-            // The node restarts the kubelet.
+            // `end_all` has nothing to undo here, because the node restarts the kubelet by itself.
             Self::KubeletKilled => processes::signal_kubelet(world, &victim.node, "KILL").await,
             Self::SupervisorFrozen => stop_processes(world, victim, &victim.supervisor).await,
             Self::PostmasterFrozen => {
@@ -150,7 +150,7 @@ impl Fault {
         }
     }
 
-    /// Causes the remaining faults, mostly those of the control plane and of Kubernetes objects.
+    /// Continues `inject_into`, mostly with faults of the control plane and of Kubernetes objects.
     async fn inject_outside_member(self, world: &E2eWorld, victim: &Victim) -> Result<()> {
         match self {
             Self::ApiDown => stop_api(world).await,
@@ -203,7 +203,7 @@ impl Fault {
     }
 }
 
-/// Puts every process of this member into the cgroup freezer.
+/// Freezes every process in the victim's PostgreSQL container with the cgroup freezer.
 pub(crate) async fn freeze(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let key = (victim.node.clone(), victim.container_id.clone());
     world.active_faults.borrow_mut().frozen_containers.insert(key);
@@ -220,13 +220,12 @@ async fn break_control(world: &E2eWorld, how: &str, repair: &'static str, part: 
     world.rig(&["control", how, part]).await.map(drop)
 }
 
-/// Scales the Deployment `victim.operator`, if there is one, to 0 and waits until the operator's pods are
-/// gone.
+/// If `victim.operator` is set, scales that Deployment to 0 and waits until its pods are gone.
 pub(crate) async fn without_operator(world: &E2eWorld, victim: &Victim) -> Result<()> {
     let Some(deployment) = &victim.operator else { return Ok(()) };
     let (namespace, name) = (deployment.namespace.clone(), deployment.name.clone());
     let replicas = operator::replicas(world, &namespace, &name).await?;
-    // If the Deployment is already scaled down, keep the original number of replicas for restoring it.
+    // If the Deployment is already scaled down, keep the replica count noted earlier: `end_all` restores it.
     world.active_faults.borrow_mut().scaled_down.get_or_insert((namespace.clone(), name.clone(), replicas));
     operator::scale(world, &namespace, &name, 0).await
 }
@@ -281,7 +280,8 @@ pub(crate) async fn stop_api(world: &E2eWorld) -> Result<()> {
     break_control(world, "stop", "cont", "apiserver").await
 }
 
-/// Ends all faults. If one cannot be ended, the others still are, and the next call retries them all.
+/// Ends all faults. If ending one fault fails, this function still ends the rest and then returns the error.
+/// All faults then stay noted as active, so the next call retries every one of them.
 pub(crate) async fn end_all(world: &E2eWorld) -> Result<()> {
     let active = world.active_faults.borrow().clone();
     let mut outcomes = Vec::new();

@@ -1,7 +1,7 @@
-//! Background load during a fault: other clients, a lagging standby, or dirty pages.
+//! Background load during a benchmark's fault: other clients, a lagging standby, or dirty pages.
 //!
-//! Every benchmarked system gets the same load, from a separate pod that runs the client programs of the
-//! system's image.
+//! Matriarch and Patroni get the same load. It comes from a separate pod that runs `pgbench` or `psql` from
+//! the primary's container image.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::world::E2eWorld;
 pub(crate) enum BackgroundLoad {
     /// `pgbench` with 16 clients, before and after the fault.
     Pgbench,
-    /// Like `pgbench`, and one standby's replay is stopped for two minutes until just before the fault.
+    /// The `pgbench` load, plus a standby whose WAL replay is stopped for the two minutes before the fault.
     Backlog,
     /// 8 GB of dirty pages on the primary.
     DirtyPages,
@@ -31,10 +31,10 @@ pub(crate) enum BackgroundLoad {
 const BACKLOG_DURATION: Duration = Duration::from_secs(120);
 /// Timeout for creating the data and starting the load. Only a hang takes this long.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
-/// A load prints this when it is running. `pgbench` does so every second.
+/// The load's pod prints this text once the load has started. `pgbench` prints it every second.
 const READY_MARKER: &str = "progress:";
 
-/// Fills the tables once, then runs `pgbench`, and restarts it when all its clients are disconnected.
+/// Fills the tables once, then runs `pgbench` in a loop: it exits when all its clients are disconnected.
 const PGBENCH: &str = "pgbench --initialize --quiet --scale=16 \"$URI\" && for run in $(seq 1000); do \
      pgbench --no-vacuum --client=16 --jobs=2 --time=3600 --progress=1 \"$URI\"; sleep 0.1; done";
 /// Inserts rows of 1 kB, whose pages stay dirty because no checkpoint is due.
@@ -53,7 +53,7 @@ impl BackgroundLoad {
         }
     }
 
-    /// The PostgreSQL parameters that every system needs for this load.
+    /// The PostgreSQL parameters that this load needs, under both Matriarch and Patroni.
     pub(crate) fn parameters(self) -> Value {
         match self {
             Self::Pgbench | Self::Backlog => json!({"max_wal_size": "4GB"}),
@@ -75,7 +75,7 @@ impl BackgroundLoad {
         json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": {"size": "100Gi"}})
     }
 
-    /// Starts the load, and returns when the fault can be caused.
+    /// Starts the load, and returns when everything is ready for injecting the fault.
     pub(crate) async fn begin<S: System>(
         self,
         world: &E2eWorld,
@@ -150,8 +150,8 @@ pub(crate) struct LoadPod {
 }
 
 impl LoadPod {
-    /// Resumes the replay of the lagging standby. Call it just before the fault, so that the standby is
-    /// running but still has its backlog.
+    /// Resumes WAL replay on the lagging standby, if there is one. Call this just before the fault, so that
+    /// the standby is replaying again but has not caught up yet.
     pub(crate) async fn release(&self, world: &E2eWorld) -> Result<()> {
         if self.behind { faults::end_all(world).await.context("let the standby replay") } else { Ok(()) }
     }

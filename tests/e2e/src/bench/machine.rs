@@ -1,4 +1,4 @@
-//! Describes the machine, since results of different machines cannot be compared.
+//! Describes the machine that runs a benchmark, because results from different machines are not comparable.
 
 use std::process::Command;
 

@@ -1,8 +1,8 @@
 //! Watches the objects that may name a primary: a namespace's pods, Leases, EndpointSlices and Endpoints.
-//! It uses watches, because polling these four kinds ten times a second would cost the API server a quarter
-//! of a core on the machine that is being measured.
+//! Each benchmarked system (Matriarch or Patroni) has its own way to find the primary in these objects.
 //!
-//! Each benchmarked system has its own way to find the primary in these objects.
+//! Polling would disturb the benchmark: at ten polls a second, the API server would use a quarter of a core
+//! on the machine that is being measured.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 
 use crate::world::E2eWorld;
 
-/// The interval between probes of the API server. A watch cannot replace them, because it is silent both when
-/// nothing changes and when the server hangs.
+/// The interval between probes that check whether the API server answers. A watch cannot detect a hanging
+/// server, because a watch is also silent when nothing changes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
@@ -34,8 +34,10 @@ pub(crate) struct WatchedObjects {
 }
 
 impl WatchedObjects {
-    /// Returns the objects, and a stream that updates them while it is polled. It yields after each change or
-    /// probe: false until all objects are listed, or if a watch or the probe has just failed; otherwise true.
+    /// Returns the objects, and a stream that keeps them up to date while it is polled.
+    ///
+    /// The stream yields after each change and each probe of the API server. It yields false if the initial
+    /// listing is incomplete, or if a watch or probe has just failed. Otherwise it yields true.
     pub(crate) fn watch(world: &E2eWorld, namespace: &str) -> (Arc<Self>, impl Stream<Item = bool> + use<>) {
         let (pods, of_pods) = watch_kind(world.api(namespace));
         let (leases, of_leases) = watch_kind(world.api(namespace));
@@ -99,7 +101,7 @@ where
     (store, changes)
 }
 
-/// Yields each second whether the API server, and etcd behind it, answers in time.
+/// Probes the API server once a second, and yields whether it answered in time. The probe also needs etcd.
 fn poll_api_server(namespaces: Api<Namespace>, name: String) -> impl Stream<Item = bool> {
     stream::unfold((namespaces, name), async |(namespaces, name)| {
         tokio::time::sleep(PROBE_INTERVAL).await;

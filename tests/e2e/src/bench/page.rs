@@ -1,5 +1,5 @@
-//! Renders the failover benchmark's report in Markdown. The report depends only on the result file, so it is
-//! the same on every machine.
+//! Renders the failover benchmark's report in Markdown. The report depends only on the recorded results, so
+//! any machine renders the same report from them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,9 +1,9 @@
-//! Runs Patroni for comparison, with the same PostgreSQL, nodes, clients and faults as Matriarch. It is
-//! deployed as its documentation recommends, with either its recommended or its fastest valid settings.
+//! Runs Patroni in the failover benchmark, with the same PostgreSQL, nodes, clients and faults as Matriarch.
+//! Patroni is deployed as its documentation recommends, with its default or its fastest valid timings.
 //!
 //! This module defines what counts as a term (Patroni's equivalent of an epoch), and when Patroni is healthy.
-//! The benchmark must neither help nor hinder Patroni: it only undoes its faults, and restarts nothing.
-//! Where the manifests leave a choice, they use the option that is better for Patroni.
+//! The benchmark must neither help nor hinder Patroni: it undoes the faults that it injected, but restarts
+//! nothing. Wherever there was a choice, the manifests use the option that favors Patroni.
 
 mod objects;
 mod state;
@@ -28,7 +28,7 @@ use crate::wait;
 use crate::world::E2eWorld;
 use state::{PatroniState, Serving};
 
-/// The name of the cluster, of its write Service and of its leader lock.
+/// The name of the cluster, of its write Service, and of the Endpoints that store Patroni's leader lock.
 const NAME: &str = "pg";
 /// PGDATA, as in `patroni.yml`.
 const PGDATA: &str = "/var/lib/postgresql/data/pgdata";
@@ -39,7 +39,7 @@ const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A choice of Patroni's timing settings.
 pub(crate) trait Setting {
-    /// The name in results and tables.
+    /// The name of this Patroni variant in results and tables.
     const PEER: &'static str;
     /// The timing settings for Patroni's dynamic configuration, as YAML.
     const TIMES: &'static str;
@@ -51,7 +51,7 @@ pub(crate) trait Setting {
 #[derive(Debug)]
 pub(crate) struct Recommended;
 
-/// The shortest times that Patroni accepts.
+/// The shortest timeouts and intervals that Patroni accepts.
 #[derive(Debug)]
 pub(crate) struct Fastest;
 
@@ -74,25 +74,25 @@ pub(crate) struct Patroni<S> {
     setting: PhantomData<S>,
 }
 
-/// Counts the terms of Patroni. Patroni's own transition counter does not grow when a member regains the lock
-/// after losing its pod or container, but for clients that is a failover like any other.
+/// Counts the terms of Patroni. A member may lose its pod or container and then regain the leader lock.
+/// Patroni's own `transitions` counter ignores this case, but clients see it as a failover like any other.
 #[derive(Debug, Default)]
 struct Terms {
     count: u64,
     last: Option<Serving>,
-    /// If the same pod leads again after losing its container: the `status` annotation that the old container
-    /// left. The leader does not count as running until it writes a different status.
+    /// The pod's `status` annotation as its previous container left it. Set only if the same pod leads again.
+    /// The leader does not count as running until it writes a different status.
     stale: String,
 }
 
 impl Terms {
-    /// Returns the current term, and whether its leader has reported that it runs.
+    /// Returns the current term, and whether the leader of that term has reported that it is running.
     fn count(&mut self, serving: Option<Serving>, running: bool, status: &str) -> (u64, bool) {
         let Some(serving) = serving else { return (self.count, false) };
         if self.last.as_ref() != Some(&serving) {
             self.count += 1;
-            // A member that takes over from another one always writes a new status. So the status can be
-            // stale only if the same pod led before.
+            // A member always writes a new status when it takes over from another member. So the status can
+            // be stale only if the same pod led the previous term.
             let same = self.last.as_ref().is_some_and(|last| last.uid == serving.uid);
             self.stale = if same { status.to_owned() } else { String::new() };
             self.last = Some(serving);
@@ -129,15 +129,16 @@ impl<S: Setting> System for Patroni<S> {
         &self.cluster
     }
 
-    /// Patroni has no operator, and does not store its leader in a Lease.
+    /// Patroni has no operator and none of Matriarch's objects, such as the record. Clock faults need an
+    /// image whose clock can be changed.
     fn supports(fault: Fault) -> bool {
         let operator =
             matches!(fault, Fault::DeleteOperatorDown | Fault::OperatorDown | Fault::OperatorKilled);
         !operator && !fault.concerns_objects() && !fault.steps_a_clock()
     }
 
-    /// Under Patroni, PostgreSQL restarts by itself when one of its child processes dies. Killing Patroni
-    /// ends the container, because Patroni is PID 1.
+    /// Under Patroni, PostgreSQL restarts by itself when one of its child processes dies, so writes only
+    /// pause. `AgentKilled` kills Patroni, which is PID 1, so the container ends and a new term begins.
     fn expected(fault: Fault) -> Expected {
         match fault {
             Fault::Postmaster if S::RESTARTS_IN_PLACE => Expected::Pause,
@@ -218,7 +219,8 @@ impl<S: Setting> System for Patroni<S> {
 impl<S> Patroni<S> {
     fn victim(&self, state: &PatroniState) -> Result<Victim> {
         let primary = state.primary().context("no primary")?;
-        // Matches Patroni's PID 1 (`supervisor`) and its child (`agent`), which have the same command line.
+        // Patroni runs as PID 1 and one child process, which play the roles of `supervisor` and `agent`. Both
+        // have the same command line, so they share one shell pattern.
         let program = "*python3' '-m' 'patroni*".to_owned();
         Ok(Victim {
             namespace: self.cluster.namespace.clone(),

@@ -1,5 +1,5 @@
-//! Draws one repetition of the failover benchmark as an SVG: acknowledged writes, the leader and the pod
-//! labels over time.
+//! Draws one repetition of the failover benchmark (one injected fault) as an SVG. The picture shows the
+//! acknowledged writes, the leader and the pods' `role` labels over time.
 //!
 //! The SVG has no scripts and embeds no fonts. Its colors are readable on light and dark pages.
 
@@ -20,8 +20,8 @@ const WIDTH: f64 = 960.0;
 const LEFT: f64 = 110.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 62.0;
-/// The height of a panel. Each panel charts the writes of one kind of client connection, such as `kept` (one
-/// connection for all writes).
+/// The height of a panel. A panel charts the writes on one kind of client connection: `kept` (one connection
+/// for all writes) or `fresh` (a new connection for each write).
 const PANEL_HEIGHT: f64 = 110.0;
 const PANEL_GAP: f64 = 26.0;
 const BAND_HEIGHT: f64 = 22.0;
@@ -33,8 +33,8 @@ const PRIMARY: &str = "#2e9e5b";
 const REPLICA: &str = "#8fa8c9";
 const LEADING: &str = "#b58900";
 
-/// Writes one picture for each fault in each series (repetitions with the same system, settings and options),
-/// and returns the file names. Repetitions that recorded no `timeline` are skipped.
+/// Writes one picture for each fault in each series, and returns the file names. A series consists of the
+/// repetitions with the same system, settings and options. Repetitions without a `timeline` are skipped.
 pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(directory).with_context(|| format!("make {}", directory.display()))?;
     let chosen = chosen(lines);
@@ -45,8 +45,8 @@ pub(crate) fn write(lines: &[ResultLine], directory: &Path) -> Result<Vec<String
     Ok(chosen.into_iter().map(|(name, _)| name).collect())
 }
 
-/// Chooses for each fault and series the repetition whose longest gap in writes is the median, and names its
-/// file. A failed repetition is chosen only when all failed.
+/// Chooses one repetition for each fault and series, and returns it with the file name of its picture. The
+/// choice is the median by longest gap in writes. Failed repetitions count only if none succeeded.
 fn chosen(lines: &[ResultLine]) -> Vec<(String, &ResultLine)> {
     let mut settings: BTreeMap<String, usize> = BTreeMap::new();
     for line in lines {
@@ -176,7 +176,7 @@ fn draw_panel(
     );
 }
 
-/// Draws the leader, or one member's label, over time.
+/// Draws one horizontal band that shows either the leader or one member's `role` label over time.
 fn draw_band(out: &mut String, axis: &Axis, (name, changes): (&str, &[(i64, String)]), top: f64) {
     let middle = top + BAND_HEIGHT / 2.0 + 4.0;
     let name = escaped(name);

@@ -1,5 +1,5 @@
 //! One repetition of the failover benchmark: causes a fault while clients write, waits for its effect, ends
-//! it, and judges the result.
+//! the fault, and judges the result. A *term* is an epoch of Matriarch, or its equivalent in Patroni.
 //!
 //! An error before the fault aborts the repetition, since nothing was measured. A later error is recorded in
 //! the repetition's `ResultLine`, and the measurement continues.
@@ -24,8 +24,7 @@ use crate::faults::{self, Expected, Fault, FaultSequence, Victim};
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
-/// How long clients write before the fault, so that the pause in writes is measured from an acknowledged
-/// write.
+/// How long clients write before the fault. These writes mark the start of the pause that the fault causes.
 const LEAD_TIME: Duration = Duration::from_secs(2);
 /// How long the chart of a repetition (`picture.rs`) continues after writes have resumed.
 const PICTURE_TAIL_MICROS: u64 = 10_000_000;
@@ -37,7 +36,7 @@ pub(crate) struct Conditions {
     pub(crate) settings: Value,
     /// Whether an unrelated EndpointSlice changes continuously.
     pub(crate) slice_changes: bool,
-    /// How long a fault lasts if it is of a kind that must not cause a failover.
+    /// The duration of faults that must not cause a failover, such as an outage of the API server.
     pub(crate) away: Duration,
     /// A fixed duration for every fault, regardless of its effect.
     pub(crate) lasts: Option<Duration>,
@@ -64,8 +63,10 @@ impl Conditions {
         }
     }
 
-    /// The fixed duration of this fault, if any. In asynchronous mode, a primary that is cut off from its
-    /// peers still renews its lease and remains leader, so there is no failover to wait for.
+    /// Returns the fixed duration of this fault, if it has one.
+    ///
+    /// In asynchronous mode, `CutFromPeers` always has one, because there is no failover to wait for: the
+    /// primary can still renew its lease, so it remains the leader.
     fn lasts(&self, fault: Fault) -> Option<Duration> {
         let leased = self.settings.pointer("/spec/durability/mode").is_some_and(|mode| mode == "async");
         self.lasts.or((leased && fault == Fault::CutFromPeers).then_some(self.away))
@@ -76,15 +77,15 @@ impl Conditions {
 #[derive(Debug, Clone, Copy)]
 struct FaultTimes {
     fault: u64,
-    /// When waiting for the fault's effect ended: writes had resumed, or the fault had lasted long enough.
+    /// When the wait for the fault's effect ended: writes had resumed, or the fault had lasted long enough.
     over: u64,
     healed: u64,
 }
 
 /// Measures one repetition.
 ///
-/// Fails if the fault could not be caused, because the system was not healthy, clients could not write, or a
-/// command of the rig failed.
+/// Fails if the fault could not be caused. Possible reasons are an unhealthy system, clients that cannot
+/// write, or a failed command of the rig.
 pub(crate) async fn measure_once<S: System>(
     world: &E2eWorld,
     system: &S,
@@ -120,7 +121,7 @@ pub(crate) async fn measure_once<S: System>(
         let client = ClientPod::start(world, system.cluster(), &options).await?;
         let isolated =
             IsolatedClient::start(world, system.cluster(), fault, &victim, conditions.more_clients).await?;
-        // This sleep is part of the measurement: it records the writes before the fault.
+        // Let the clients log some writes before the fault.
         tokio::time::sleep(LEAD_TIME).await;
         let mut line = ResultLine {
             fault: FaultSequence { first: fault, then: conditions.then }.name(),
@@ -237,8 +238,8 @@ impl<S: System> InjectedFault<'_, S> {
         FaultSequence { first: self.fault, then: self.conditions.then }
     }
 
-    /// Waits until the fault has taken effect or has lasted long enough. If the fault has a fixed duration,
-    /// ends it and returns the time of its end.
+    /// Waits until the fault has taken effect or has lasted long enough. A fault with a fixed duration is
+    /// also ended here, and only then is a time returned: the time at which the fault ended.
     async fn wait_for_effect(
         &self,
         client: &ClientPod,
@@ -248,7 +249,7 @@ impl<S: System> InjectedFault<'_, S> {
         let mut note = |outcome| note_error(problems, outcome);
         let (world, sequence) = (self.world, self.faults());
         if let Some(lasts) = self.conditions.lasts(self.fault) {
-            // This sleep is the duration of the fault.
+            // Keep the fault active for its fixed duration.
             tokio::time::sleep(lasts).await;
             let mended = now();
             note(faults::end_all(world).await.context("end the faults"));
@@ -263,7 +264,7 @@ impl<S: System> InjectedFault<'_, S> {
             }
         }
         if expected == Expected::Nothing || (sequence.then.is_some() && self.fault.prevents_elections()) {
-            // This sleep is the duration of the fault.
+            // No failover is expected while the fault is active, so keep it active for a set time.
             tokio::time::sleep(self.conditions.away).await;
         }
         if expected == Expected::Nothing {
@@ -281,7 +282,8 @@ impl<S: System> InjectedFault<'_, S> {
         None
     }
 
-    /// After acknowledged rows were lost, checks that the system reports a loss within its promised limit.
+    /// Called when acknowledged rows were lost. Checks that the system itself reports the loss, and that the
+    /// loss is within the limit that the system promises.
     async fn check_reported_loss(&self, line: &mut ResultLine) -> Result<()> {
         let loss = self.system.reported_loss(self.world, self.at).await.context("rows are lost")?;
         let Some(loss) = loss else {
@@ -289,7 +291,8 @@ impl<S: System> InjectedFault<'_, S> {
         };
         line.lost_bytes = Some(loss.bytes);
         ensure!(loss.bytes <= loss.most, "{} bytes lost, more than {}", loss.bytes, loss.most);
-        // After two failovers the status shows only the loss of the last one.
+        // A second fault may cause a second failover. The status then shows only the loss of that second
+        // failover, which may be 0.
         ensure!(
             loss.bytes > 0 || self.conditions.then.is_some(),
             "{} acknowledged rows lost, but the system reports no loss",
@@ -298,8 +301,8 @@ impl<S: System> InjectedFault<'_, S> {
         Ok(())
     }
 
-    /// Causes the second fault in the member that leads after the first fault has taken effect. Returns the
-    /// term of that member.
+    /// Waits until the first fault has taken effect, then injects the second fault into the current leader.
+    /// Returns that leader's term.
     async fn inject_second(&self, then: Fault) -> Result<u64> {
         if S::expected(self.fault) == Expected::NewEpoch {
             wait::until("a later term", HANG_LIMIT, async || {
@@ -359,7 +362,7 @@ impl<S: System> InjectedFault<'_, S> {
         line.healing_gap_ms = gaps(&healing);
         let from = window.fault.saturating_sub(u64::try_from(LEAD_TIME.as_micros()).unwrap_or(0));
         let to = window.healed.min(window.over.saturating_add(PICTURE_TAIL_MICROS));
-        // Stop the client first, or its log could end in the middle of a line.
+        // Stop the client before reading its log, or the log could end in the middle of a line.
         client.stop(world).await?;
         let acks = timeline::acknowledged(&client.log(world).await?)?;
         line.timeline = Some(self.observed.timeline(&acks, from, window.fault, to));
@@ -389,7 +392,8 @@ fn gaps(logs: &[Judgement]) -> BTreeMap<String, u64> {
     writers.map(|log| (log.mode.clone(), log.longest_gap.ms)).collect()
 }
 
-/// Reduces a failure to its outcome and SQLSTATE, because the message contains addresses and times.
+/// Reduces a failure message to its outcome and SQLSTATE, so that similar failures are counted together. The
+/// rest of the message contains addresses and times, which vary.
 fn kind_of(failure: &str) -> String {
     let mut words = failure.split(' ');
     let (outcome, code) = (words.next().unwrap_or("-"), words.next().unwrap_or("-"));

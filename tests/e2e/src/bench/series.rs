@@ -1,7 +1,8 @@
-//! Measures a series: all faults on one system under test, in rounds that each repeat every fault once.
+//! Measures a series of the failover benchmark: all selected faults on one system (Matriarch or Patroni). The
+//! series runs in rounds. Each round has one repetition (one measurement) of every fault.
 //!
-//! The series continues where the result file ends. After a failed repetition the system is recreated. The
-//! series ends early only if two attempts in a row fail to cause a fault.
+//! Repetitions that are already in the result file are skipped. After a failed repetition the system is
+//! recreated. The series ends early only if two attempts in a row fail to cause a fault.
 
 use std::path::Path;
 
@@ -65,7 +66,8 @@ pub(crate) async fn measure<S: System>(
     outcome
 }
 
-/// Orders the missing repetitions round by round, so that an interrupted series has results for every fault.
+/// Returns the missing repetitions, ordered round by round, so that even an interrupted series has results
+/// for every fault. `known` has the fault name of each repetition that is already in the result file.
 fn missing_repetitions(faults: &[Fault], then: Option<Fault>, reps: u32, known: &[String]) -> Vec<Fault> {
     let there = |first: Fault| {
         let name = FaultSequence { first, then }.name();

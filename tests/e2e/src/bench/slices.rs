@@ -1,5 +1,7 @@
-//! Changes an unrelated EndpointSlice all the time, as on a busy cluster. kube-proxy applies changes at most
-//! once a second, so a failover's change to `pgwrite` may then have to wait (K4).
+//! Imitates a busy Kubernetes cluster by continuously changing an unrelated EndpointSlice.
+//!
+//! kube-proxy applies changes at most once a second. So the unrelated changes can delay the update of the
+//! write Service after a failover (K4).
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,7 +18,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const NAME: &str = "elsewhere";
 
-/// Creates a Service without pods and its EndpointSlice in a new namespace, and returns the namespace.
+/// Creates a new namespace with an EndpointSlice and a Service that has no pods. Returns the namespace.
 pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
     let namespace = world.namespace("slices").await?;
     let ports = json!([{"name": "any", "port": 5432, "protocol": "TCP"}]);

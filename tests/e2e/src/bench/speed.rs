@@ -1,5 +1,5 @@
-//! Measures how fast the machine is at the moment. On a shared machine a core may run at half speed in a busy
-//! hour, which doubles every measured time.
+//! Measures the current speed of the machine. When a shared machine is busy, a core may run at half speed,
+//! which doubles every time that a benchmark measures.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -20,7 +20,7 @@ pub(crate) async fn measure_work() -> Option<u64> {
     tokio::task::spawn_blocking(pieces).await.ok().flatten()
 }
 
-/// Each step depends on the previous one, so this measures the speed of the core and not its parallelism.
+/// Each step needs the result of the previous step, so the CPU cannot run steps in parallel.
 fn time_piece() -> u64 {
     let start = Instant::now();
     let mut state = 1_u64;

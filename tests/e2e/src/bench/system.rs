@@ -1,8 +1,8 @@
-//! The common interface of the benchmarked systems, Matriarch and Patroni. It lets both be measured with the
-//! same faults, clients and clocks.
+//! The common interface of the benchmarked systems, Matriarch and Patroni. With it, the benchmark measures
+//! both systems with the same faults, clients and clocks.
 //!
-//! A system reports who leads and whether it is healthy, and can request a switchover. The result is judged
-//! by the clients' logs, not by what the system reports.
+//! A system reports its leader and its health, and can request a switchover. But the benchmark judges the
+//! result by the clients' logs, not by these reports.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,23 +27,23 @@ use crate::world::E2eWorld;
 /// The default number of members of every system.
 pub(crate) const MEMBERS: usize = 3;
 
-/// The leadership as the objects in the API server show it at one moment.
+/// Who leads at one moment, according to the objects in the API server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LeaderView {
-    /// The leader that the record names.
+    /// The leader that the record names. For Patroni, the holder of its leader lock.
     pub(crate) leader: Option<String>,
     /// A number that grows with each change of leader. For Matriarch it is the epoch.
     pub(crate) term: u64,
-    /// Whether the record allows the leader of this term to acknowledge writes.
+    /// Whether the term is open, which means that its leader may acknowledge writes.
     pub(crate) open: bool,
-    /// The pod that writers are sent to.
+    /// The pod to which the write Service routes connections.
     pub(crate) routed: Option<String>,
     /// The role label of each existing pod, or `-` if it has none.
     pub(crate) roles: BTreeMap<String, String>,
 }
 
 impl LeaderView {
-    /// Whether the record, the role labels and the route all point to one leader, and its term is open.
+    /// Whether the term is open, and the record, the role labels and the write Service name the same leader.
     pub(crate) fn agrees(&self) -> bool {
         let mut labelled = self.roles.iter().filter(|(_, role)| *role == labels::ROLE_MASTER);
         let only = labelled.next().map(|(name, _)| name).filter(|_| labelled.next().is_none());
@@ -56,13 +56,13 @@ impl LeaderView {
 pub(crate) struct Loss {
     /// The loss that the system reports.
     pub(crate) bytes: i64,
-    /// The maximum loss that the system promises.
+    /// The limit on the loss that the system guarantees.
     pub(crate) most: i64,
 }
 
 /// A high-availability system that the benchmark measures: Matriarch or Patroni.
 pub(crate) trait System: Sized {
-    /// The name in results and tables.
+    /// The name of the system in results and tables.
     const PEER: &'static str;
 
     /// Creates a system, configured for the background load in `under`. Does not wait until it is ready.
@@ -70,11 +70,11 @@ pub(crate) trait System: Sized {
 
     async fn remove(self, world: &E2eWorld) -> Result<()>;
 
-    /// Returns where clients connect: the namespace, the write Service, and a Secret `<name>-app` with
-    /// `libpq-uri` and `ca.crt`.
+    /// Returns the names that clients need to connect: the namespace, the write Service and the cluster's
+    /// name. The system must provide a Secret `<name>-app` with the keys `libpq-uri` and `ca.crt`.
     fn cluster(&self) -> &Cluster;
 
-    /// Whether the fault applies to this system. Other faults are skipped.
+    /// Whether the fault applies to this system. The benchmark skips faults that do not apply.
     fn supports(_fault: Fault) -> bool {
         true
     }
@@ -90,14 +90,15 @@ pub(crate) trait System: Sized {
     /// Returns the current leader, even if it is unhealthy.
     async fn current_leader(&self, world: &E2eWorld) -> Result<Victim>;
 
-    /// Waits until record, labels, route and databases agree again after a fault.
+    /// Waits after a fault until the record, the role labels, the write Service and the PostgreSQL servers
+    /// all agree on the primary.
     async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()>;
 
-    /// Derives the leader and the write route from the watched objects. It is called after every change.
+    /// Derives the current view from the watched objects. Called whenever one of the objects changes.
     fn view(&self, objects: &WatchedObjects) -> Result<LeaderView>;
 
-    /// Returns the loss that the system reports after `since` (microseconds since 1970), or `None` if its
-    /// mode allows no loss.
+    /// Returns the loss that the system reports for a failover after `since` (microseconds since 1970).
+    /// Returns `None` if the system's durability mode allows no loss.
     async fn reported_loss(&self, _world: &E2eWorld, _since: u64) -> Result<Option<Loss>> {
         Ok(None)
     }
@@ -181,7 +182,7 @@ impl System for Matriarch {
                 return Ok(Ok(None));
             }
             let failover = cluster.status.and_then(|status| status.last_failover);
-            // The status has only whole seconds, so allow for one second of rounding.
+            // `failover.at` has only whole seconds, so it can be up to one second too early.
             let new = failover.as_ref().filter(|failover| {
                 u64::try_from(failover.at.0.as_microsecond()).is_ok_and(|at| at + 1_000_000 > since)
             });
@@ -201,7 +202,8 @@ fn role(pod: &Pod) -> (String, String) {
     (pod.name_any(), pod.labels().get(labels::ROLE).cloned().unwrap_or_else(|| "-".to_owned()))
 }
 
-/// Creates a system and waits until it is whole. Removes the system if that fails.
+/// Creates a system and waits until all members are ready and agree on the leader. Removes the system if the
+/// wait fails.
 pub(crate) async fn form_whole<S: System>(
     world: &E2eWorld,
     settings: &Value,

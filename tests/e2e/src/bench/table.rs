@@ -1,8 +1,9 @@
-//! Renders the results of the failover benchmark as a Markdown table of percentiles. The nearest-rank method
-//! is used, so each value is a measured one.
+//! Renders the results of the failover benchmark as a Markdown table of percentiles. Percentiles use the
+//! nearest-rank method, so each value in the table was actually measured.
 //!
-//! The times of failed repetitions are included, because otherwise a system would look better the more often
-//! it fails. The 99th percentile is omitted below 100 repetitions, where it would equal the maximum.
+//! A repetition is one measurement of one fault. The times of failed repetitions are included, because
+//! otherwise failures would make a system look better. The 99th percentile is omitted below 100 repetitions,
+//! where it would equal the maximum.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,8 +16,8 @@ const MIN_REPETITIONS_FOR_P99: usize = 100;
 /// Settings are a JSON merge patch for the cluster's manifest, so the empty patch means the defaults.
 const DEFAULT_SETTINGS: &str = "{}";
 
-/// Renders one row per fault and series (a system with its settings and options), in the order of [`Fault`].
-/// Matriarch with its defaults comes first.
+/// Renders one row per fault and series (a system with its settings and options). Rows follow the order of
+/// [`Fault`]. For each fault, Matriarch with its default settings comes first.
 pub(crate) fn table(lines: &[ResultLine]) -> String {
     let groups = grouped(lines);
     let ranks = ranks(groups.iter().map(|(_, lines)| lines.len()).max().unwrap_or(0));
@@ -69,8 +70,8 @@ fn figures(values: &[u64], ranks: &[(&str, usize)]) -> String {
     figures.join(" / ")
 }
 
-/// Renders a table of the writes that isolated primaries acknowledged, by fault and setting. Returns `None`
-/// if no repetition measured that.
+/// Renders a table of the writes that a primary acknowledged while it was cut off from the other members.
+/// Returns `None` if no repetition counted such writes.
 pub(crate) fn isolated(lines: &[ResultLine]) -> Option<String> {
     let mut out = String::from(
         "| fault | system | repetitions | acknowledged after the cut | for at most ms |\n|---|---|---|---|---|\n",

@@ -1,23 +1,24 @@
-//! How long each fault may interrupt writes by design. The benchmark shows these targets beside its results.
+//! Targets for how long each fault may interrupt writes. The benchmark shows them beside its results.
 
 use super::line::{self, Series};
 use crate::faults::Fault;
 
-/// Limits for a fault's gap, the longest time without an acknowledged write, in milliseconds. The percentiles
-/// are taken over all repetitions of the fault.
+/// Limits in milliseconds for the longest time without an acknowledged write. Each injection of a fault gives
+/// one such time, and the percentiles are taken over all injections of that fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GapTarget {
     pub(crate) p50: u64,
     pub(crate) p99: u64,
 }
 
-/// Changes of an unrelated EndpointSlice can make kube-proxy wait for up to a second (K4).
+/// Added to the targets if the benchmark keeps changing an unrelated EndpointSlice. Those changes can make
+/// kube-proxy delay the route to the new primary by up to a second (K4).
 const SLICE_CHANGES_MS: u64 = 1000;
 
 const UNDER_LOAD: GapTarget = GapTarget { p50: 600, p99: 1500 };
 
-/// Returns the target for Matriarch with default settings (three members, a commit waits for one standby), or
-/// `None` if the design sets no target.
+/// Returns the target for this fault, or `None` if the design sets none. Targets exist only for Matriarch
+/// with default settings: three members, and a commit waits for one standby.
 pub(crate) fn target(fault: &str, of: &Series) -> Option<GapTarget> {
     if of.peer != "matriarch" || of.settings != "{}" {
         return None;
@@ -25,7 +26,7 @@ pub(crate) fn target(fault: &str, of: &Series) -> Option<GapTarget> {
     let more = match of.options.as_slice() {
         [] => 0,
         [option] if option == line::SLICE_CHANGES => SLICE_CHANGES_MS,
-        // Under load, all faults have the same target.
+        // With a background load (`--under`), all faults have the same target.
         [option] if option.starts_with("under ") => return Some(UNDER_LOAD),
         _ => return None,
     };

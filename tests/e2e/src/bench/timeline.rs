@@ -1,8 +1,9 @@
-//! Records the data for a picture of the time around a fault: the leader, each member's `role` label and the
-//! number of acknowledged writes.
+//! Records what happens around a fault, so that the benchmark can draw a picture of it. The data are the
+//! leader, each member's `role` label, and the number of acknowledged writes.
 //!
-//! Writes come from the clients' logs and count at the time of their acknowledgement. Leader and labels come
-//! from the API server, so their bands (rows in the picture) are empty while it does not answer.
+//! The writes come from the clients' logs, and each write counts at the time of its acknowledgement. The
+//! leader and the labels come from the API server. The picture shows them as horizontal *bands*, which are
+//! empty while the API server does not answer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,7 +27,8 @@ pub(crate) const NOBODY: &str = "-";
 /// What the API server showed over time.
 #[derive(Debug, Default)]
 pub(crate) struct ViewHistory {
-    /// Each change of leader, labels or route, with its time in microseconds since 1970. `None` if unknown.
+    /// Each change of the leader, the labels or the write route, with its time in microseconds since 1970.
+    /// The view is `None` while the state is unknown.
     views: RefCell<Vec<(u64, Option<LeaderView>)>>,
 }
 
@@ -55,17 +57,17 @@ impl ViewHistory {
         self.views.borrow().iter().rev().find_map(|(_, view)| view.clone())
     }
 
-    /// Returns the time of the first view in which a term later than `term` is open. The leader of an open
-    /// term may acknowledge writes.
+    /// Returns when a term (epoch) later than `term` was first seen open. A term is open once its leader may
+    /// acknowledge writes.
     pub(crate) fn opened_after(&self, term: u64) -> Option<u64> {
         let views = self.views.borrow();
         let mut known = views.iter().filter_map(|(at, view)| Some((at, view.as_ref()?)));
         known.find(|(_, view)| view.term > term && view.open).map(|(at, _)| *at)
     }
 
-    /// Returns the longest time in this interval, in milliseconds, in which the record, the labels and the
-    /// route for writes did not name the same leader. While the state is unknown, the last known state
-    /// counts.
+    /// Returns the longest disagreement between `from` and `to`, in milliseconds. During a disagreement, the
+    /// record, the labels and the write route do not name the same leader. While the state is unknown, the
+    /// last known state is assumed to continue.
     pub(crate) fn longest_disagreement(&self, from: u64, to: u64) -> u64 {
         let (mut longest, mut since) = (0, None);
         let views = self.views.borrow();
@@ -124,7 +126,8 @@ impl ViewHistory {
     }
 }
 
-/// Adds a value unless it equals the last one. A value replaces an earlier one with the same time.
+/// Appends `what` to the band, unless it equals the band's last value. If the last entry has the same time,
+/// that entry is removed first.
 fn push_change(band: &mut Vec<(i64, String)>, at: i64, what: &str) {
     if band.last().is_some_and(|(last, _)| *last == at) {
         band.pop();
@@ -141,9 +144,9 @@ pub(crate) struct FaultTimeline {
     pub(crate) start_ms: i64,
     pub(crate) end_ms: i64,
     pub(crate) bucket_ms: u64,
-    /// Acknowledged writes in each bucket, by kind of connection.
+    /// For each kind of connection, the number of acknowledged writes in each interval of `bucket_ms`.
     pub(crate) acks: BTreeMap<String, Vec<u32>>,
-    /// Each change of leader or term, with its time. `…` marks a term that is not open yet.
+    /// Each change of leader or term, with its time. `…` marks a leader that cannot acknowledge writes yet.
     pub(crate) leader: Vec<(i64, String)>,
     /// Each change of a member's label, with its time.
     pub(crate) roles: BTreeMap<String, Vec<(i64, String)>>,

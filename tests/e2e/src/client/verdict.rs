@@ -1,7 +1,7 @@
-//! The results of clients: a summary of each log, and the verdict on all logs and the database.
+//! The results of test clients: a summary of each writer's log, and the verdict on all logs together.
 //!
-//! The test client (`tests/client`) compares logs and database. This module reads its report and describes
-//! what is wrong.
+//! The test client (`tests/client`) logs each attempt to write, and later compares its logs with the
+//! database. This module reads the client's report and describes what is wrong.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::world::show;
 
-/// After a longer period without an acknowledged write, `gaps` also lists the clients' failures.
+/// If a gap in acknowledged writes is longer than this, `gaps` also lists each writer's failures.
 const UNUSUAL_GAP_MS: u64 = 3800;
 
 /// A period without an acknowledged write.
@@ -20,12 +20,13 @@ pub(crate) struct Gap {
     pub(crate) ms: u64,
 }
 
-/// The summary of one writer's log. `lost` and the later fields need a comparison with the database.
+/// The summary of one writer's log. `lost` and the fields below it are filled in only when the log is
+/// compared with the database.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Judgement {
     pub(crate) writer: String,
-    /// The kind of connection (`fresh`, `kept` or `read`) if the workload is `rows`. For any other workload,
-    /// the workload's name.
+    /// For the workload `rows` (inserts of single rows), the kind of connection: `fresh` (one per write),
+    /// `kept` (long-lived) or `read`. For any other workload, the workload's name.
     pub(crate) mode: String,
     #[serde(default)]
     workload: String,
@@ -37,7 +38,7 @@ pub(crate) struct Judgement {
     /// Acknowledged attempts that began within the time window for which the summary was requested.
     pub(crate) ok_begun: u64,
     pub(crate) longest_gap: Gap,
-    /// The number of answers by server.
+    /// The number of answers from each server address.
     pub(crate) servers: BTreeMap<String, u64>,
     /// The number of failures by message.
     pub(crate) failures: BTreeMap<String, u64>,
@@ -52,26 +53,26 @@ pub(crate) struct Judgement {
     /// Rows that exist although they were refused or never attempted.
     #[serde(default)]
     pub(crate) phantom: u64,
-    /// Appends that are stored too early in their list: ahead of an append that was already acknowledged when
-    /// they began.
+    /// Appends that are out of order in their list: append B began after append A was acknowledged, but B is
+    /// stored before A.
     #[serde(default)]
     reordered: u64,
-    /// Appends whose position differs from the acknowledged one.
+    /// Appends that are stored at a different list position than their acknowledgement reported.
     #[serde(default)]
     moved: u64,
-    /// List positions that hold no append or several.
+    /// List positions that hold no append, or more than one.
     #[serde(default)]
     holes: u64,
-    /// Balances that do not match the stored transfers. A wrong total counts too.
+    /// Account balances that do not match the stored transfers. A wrong sum of all balances counts too.
     #[serde(default)]
     unbalanced: u64,
-    /// Writes that a member acknowledged after another member had acknowledged one on a later timeline.
+    /// Writes that a former primary acknowledged after a member on a later timeline had acknowledged a write.
     #[serde(default)]
     stale: u64,
     /// Acknowledged rows that are in the database.
     #[serde(default)]
     pub(crate) found: u64,
-    /// The numbers of some rows with violations.
+    /// The first few violations, each with its kind and the number of its attempt.
     #[serde(default)]
     pub(crate) examples: Vec<String>,
 }
@@ -81,8 +82,8 @@ impl Judgement {
         ["", "rows"].contains(&self.workload.as_str())
     }
 
-    /// For workloads other than single rows, sets `mode` to the workload's name. Gaps are reported by `mode`,
-    /// and those of different workloads cannot be compared.
+    /// Sets `mode` to the workload's name, unless the workload inserts single rows. Gaps are reported by
+    /// `mode`, so this keeps the gaps of different workloads apart. They are not comparable.
     pub(super) fn by_workload(mut self) -> Self {
         if !self.is_of_rows() {
             self.mode.clone_from(&self.workload);
@@ -90,8 +91,8 @@ impl Judgement {
         self
     }
 
-    /// Describes all violations except lost rows. These are violations in asynchronous mode too, because that
-    /// mode can lose only the tail of the WAL.
+    /// Describes all violations except lost rows. Asynchronous mode may lose rows at the end of the WAL, but
+    /// that explains none of the violations listed here.
     fn wrong(&self) -> Option<String> {
         let kinds = [
             ("rows doubled", self.duplicated),
@@ -129,20 +130,20 @@ impl fmt::Display for Judgement {
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Verdict {
     pub(crate) writers: Vec<Judgement>,
-    /// The members that acknowledged writes.
+    /// The check of which members acknowledged writes, and when.
     members: Members,
-    /// The members that were observed out of recovery.
+    /// The check of which members were observed out of recovery, and when.
     primaries: Members,
-    /// Clients whose logs are missing here, and why.
+    /// For each client whose log could not be included: its pod name and the error.
     #[serde(skip)]
     pub(super) missing_logs: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Members {
-    /// Pairs of members that acted as primary on one timeline at once.
+    /// Pairs of members that acted as primary on the same timeline at the same time.
     at_once: Vec<String>,
-    /// Acknowledgements that cannot be checked, because they name no server or no timeline.
+    /// Acknowledgements that cannot be checked, because their server or timeline is unknown.
     #[serde(default)]
     unjudged: u64,
 }

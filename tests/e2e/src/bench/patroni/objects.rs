@@ -1,5 +1,5 @@
 //! Creates Patroni's objects: the manifests in `peers/patroni`, plus generated passwords and a certificate.
-//! Clients thus connect exactly as they do to our clusters, including TLS.
+//! The passwords and the certificate let clients connect exactly as they do to Matriarch, including TLS.
 
 use anyhow::{Context, Result, ensure};
 use api::names;
@@ -58,8 +58,9 @@ fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) 
     }))
 }
 
-/// Builds two Secrets: one with Patroni's passwords and a certificate for every host name that clients use,
-/// and one for the application, in the same format as the application Secret of our clusters.
+/// Builds two Secrets:
+/// - Patroni's passwords, and a certificate that is valid for every host name that clients use.
+/// - The application's credentials, in the same format as Matriarch's application Secret.
 fn secrets(cluster: &Cluster) -> Result<[Value; 2]> {
     let password = || format!("{:032x}", rand::random::<u128>());
     let now = Timestamp::now();

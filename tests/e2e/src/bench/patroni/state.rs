@@ -1,5 +1,5 @@
-//! Reads the state that Patroni writes into annotations of Endpoints and pods: the lock holder, the address
-//! for writers, the synchronous standbys, and the status of each member.
+//! Reads the state that Patroni writes into Endpoints and pod annotations: the holder of the leader lock, the
+//! address for writes, the synchronous standbys, and the status of each member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,7 +34,7 @@ pub(super) struct Serving {
     pub(super) leader: String,
     pub(super) uid: String,
     pub(super) container: String,
-    /// How often the lock has passed to a member with another name.
+    /// How often the lock has passed to a member with a different name.
     pub(super) transitions: String,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct PatroniState {
     /// The member that holds the leader lock.
     pub(super) leader: Option<String>,
     transitions: String,
-    /// The address for writers, from the Endpoints that store the lock. `None` unless there is exactly one.
+    /// The address to which writes are routed. Patroni writes it into the Endpoints that also store the lock.
+    /// `None` if those Endpoints list no address or several.
     pub(super) routed: Option<String>,
     /// The synchronous standbys, which are the only members that may be promoted.
     standbys: BTreeSet<String>,
@@ -114,8 +115,10 @@ impl PatroniState {
         self.members.iter().map(|member| (member.pod.name.clone(), role(member))).collect()
     }
 
-    /// Describes why the cluster is not whole, or returns `None`. In a whole cluster the Service points to
-    /// the primary, all members are ready, and all standbys stream synchronously on the primary's timeline.
+    /// Describes why the cluster is not whole (fully healthy), or returns `None`. A cluster is whole if:
+    /// - the write Service, whose addresses are in `route`, points to the primary;
+    /// - all members are ready;
+    /// - all standbys stream synchronously on the primary's timeline.
     pub(super) fn deficiency(&self, member_count: usize, route: &[String]) -> Option<String> {
         let Some(primary) = self.primary() else { return Some("nobody holds the lock".to_owned()) };
         if !primary.is_primary() {
@@ -196,8 +199,8 @@ impl fmt::Display for PatroniState {
     }
 }
 
-/// Returns the addresses to which nodes send a Service's connections. They come from the EndpointSlices that
-/// Kubernetes mirrors from the lock's Endpoints.
+/// Returns the addresses to which nodes route a Service's connections. The addresses come from the Service's
+/// EndpointSlices, which Kubernetes copies from the Endpoints that store Patroni's leader lock.
 pub(super) async fn route(world: &E2eWorld, namespace: &str, service: &str) -> Result<Vec<String>> {
     let slices = slices_of(world, namespace, service).await?;
     let endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.unwrap_or_default());
@@ -227,7 +230,7 @@ mod tests {
         .unwrap()
     }
 
-    /// Returns a primary on timeline 2 and two standbys, the first of which streams on `timeline`.
+    /// Returns a primary and two standbys. All are on timeline 2, except that `pg-1` is on `timeline`.
     fn three_pods(timeline: u32) -> Vec<Pod> {
         let streaming = |timeline: u32| {
             json!({"state": "running", "role": "replica", "replication_state": "streaming",
