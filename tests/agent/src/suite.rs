@@ -171,7 +171,10 @@ async fn run_suite(arguments: Arguments) -> (usize, usize) {
     // together with the reference cluster, but run each scenario only after the reference has finished it.
     let first = match arguments.step {
         Some(step) => step..=step,
-        None if arguments.all => arguments.from..=arguments.from + arguments.at_once.saturating_sub(2),
+        None if arguments.all => {
+            let last = arguments.from + arguments.at_once.saturating_sub(2);
+            arguments.from..=last.min(arguments.to.unwrap_or(last))
+        }
         None => 1..=arguments.points,
     };
     let next_step = first.end() + 1;

@@ -67,9 +67,19 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
         bail!("no scenario is called {:?}; --list shows them", arguments.names);
     }
     let world = E2eWorld::open(arguments.kubeconfig.as_ref(), arguments.client_image.clone()).await?;
-    let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     let rounds = usize::try_from(arguments.repeat)?;
-    for scenario in std::iter::repeat_n(&chosen, rounds).flatten() {
+    let scenarios = run_scenarios(&world, chosen.repeat(rounds), arguments.keep);
+    let outcome = unless_interrupted(scenarios).await;
+    if !(arguments.keep && matches!(outcome, Ok(false))) {
+        clean_up(&world).await;
+    }
+    Ok(if outcome? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns whether all scenarios passed. With `keep`, stops at the first failure.
+async fn run_scenarios(world: &E2eWorld, scenarios: Vec<&Scenario>, keep: bool) -> Result<bool> {
+    let (mut passed, mut failed, mut skipped) = (0, 0, 0);
+    for scenario in scenarios {
         if scenario.needs_rig && !world.has_rig() {
             println!("SKIP  {:<20} needs the rig", scenario.name);
             skipped += 1;
@@ -77,7 +87,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
         println!("RUN   {:<20} {}", scenario.name, scenario.about);
         let start = Instant::now();
-        let outcome = match tokio::time::timeout(SCENARIO_TIMEOUT, (scenario.run)(&world)).await {
+        let outcome = match tokio::time::timeout(SCENARIO_TIMEOUT, (scenario.run)(world)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(anyhow::anyhow!("not finished within {SCENARIO_TIMEOUT:?}")),
         };
@@ -86,20 +96,20 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
             Ok(()) => {
                 println!("OK    {:<20} {seconds:.1} s", scenario.name);
                 passed += 1;
-                faults::end_all(&world).await?;
+                faults::end_all(world).await?;
                 for when in world.slow_periods.take() {
-                    diagnose::explain(&world, &when).await;
+                    diagnose::explain(world, &when).await;
                 }
             }
             Err(error) => {
                 println!("FAIL  {:<20} {seconds:.1} s: {error:#}", scenario.name);
                 failed += 1;
                 // End the faults first: they may block the API server, which the diagnostics need.
-                if let Err(error) = faults::end_all(&world).await {
+                if let Err(error) = faults::end_all(world).await {
                     println!("      and ending the faults failed: {error:#}");
                 }
-                diagnose::dump(&world).await;
-                if arguments.keep {
+                diagnose::dump(world).await;
+                if keep {
                     break;
                 }
                 if let Err(error) = world.discard_shared().await {
@@ -108,16 +118,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode> {
             }
         }
     }
-    if !(arguments.keep && failed > 0) {
-        for namespace in world.namespaces() {
-            if let Err(error) = world.remove_namespace(&namespace).await {
-                println!("      removing {namespace}: {error:#}");
-            }
-        }
-    }
     let skipped = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
     println!("{passed} passed, {failed} failed{skipped}");
-    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(failed == 0)
 }
 
 /// Runs a benchmark, and cleans up after it.
@@ -134,11 +137,13 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
         }
     };
-    let outcome = tokio::select! {
-        outcome = measurement => outcome,
-        signal = interrupted() => Err(anyhow::anyhow!("ended by {signal}")),
-    };
-    if let Err(error) = faults::end_all(&world).await {
+    let outcome = unless_interrupted(measurement).await;
+    clean_up(&world).await;
+    outcome
+}
+
+async fn clean_up(world: &E2eWorld) {
+    if let Err(error) = faults::end_all(world).await {
         eprintln!("error: ending the faults: {error:#}");
     }
     for namespace in world.namespaces() {
@@ -146,19 +151,19 @@ async fn measure(arguments: &Arguments, task: &Benchmark) -> Result<()> {
             eprintln!("error: removing {namespace}: {error:#}");
         }
     }
-    outcome
 }
 
-/// Waits for SIGINT or SIGTERM. The signals are caught so that the caller can end all faults before it exits.
-async fn interrupted() -> &'static str {
+/// Fails on SIGINT or SIGTERM instead of exiting, so that the caller can still end all faults.
+async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,
         // The handler could not be installed, so the signal keeps its default action.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {
-        _ = wait(SignalKind::interrupt()) => "SIGINT",
-        _ = wait(SignalKind::terminate()) => "SIGTERM",
+        outcome = work => outcome,
+        _ = wait(SignalKind::interrupt()) => bail!("ended by SIGINT"),
+        _ = wait(SignalKind::terminate()) => bail!("ended by SIGTERM"),
     }
 }
 

@@ -76,7 +76,7 @@ impl ModelMutation {
         },
         Self {
             name: "start-as-master",
-            what: "a recorded leader starts as primary without a fresh authority: one life, one process here",
+            what: "a recorded leader starts as primary without a fresh authority (§4)",
             bound: None,
             // `HeardGeneration` must be off too. Otherwise the leader would be fenced and restarted forever,
             // which exceeds any bound.

@@ -70,10 +70,10 @@ struct Arguments {
     #[arg(long)]
     asynchronous: bool,
     /// Inject these kinds of faults much more often.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
     /// Print a digest of each seed's events, to compare two runs.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "mutation")]
     digest: bool,
     /// Continue after the first failing seed.
     #[arg(long)]

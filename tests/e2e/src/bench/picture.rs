@@ -189,7 +189,8 @@ fn draw_band(out: &mut String, axis: &Axis, (name, changes): (&str, &[(i64, Stri
     for ((at, what), end) in changes.iter().zip(ends) {
         let (left, right) = (axis.at(*at), axis.at(end));
         let color = match what.as_str() {
-            NOBODY | UNKNOWN => continue,
+            _ if what.starts_with(NOBODY) => continue,
+            UNKNOWN => continue,
             "master" | "primary" => PRIMARY,
             "replica" => REPLICA,
             _ => LEADING,

@@ -248,7 +248,7 @@ impl<S: System> InjectedFault<'_, S> {
     ) -> Option<u64> {
         let mut note = |outcome| note_error(problems, outcome);
         let (world, sequence) = (self.world, self.faults());
-        if let Some(lasts) = self.conditions.lasts(self.fault) {
+        if let Some(lasts) = self.conditions.lasts(self.fault).filter(|_| sequence.then.is_none()) {
             // Keep the fault active for its fixed duration.
             tokio::time::sleep(lasts).await;
             let mended = now();
