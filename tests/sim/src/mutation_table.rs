@@ -1,9 +1,10 @@
-//! Builds the table of mutations. A mutation switches off one rule of the protocol, to show that it is needed.
+//! Tests mutations and builds the table of results. A mutation switches off one rule of the protocol, to show
+//! that the rule is needed.
 //!
 //! Each seed gives one simulated run. Each rule has one of three purposes:
 //! - Safety: with the rule off, some seed must violate an invariant.
-//! - Redundancy: it backs up a second rule. Some seed must fail with both off, but pass with only one off.
-//! - Progress: with the rule off, a named cost must rise on the same seeds.
+//! - Redundancy: the rule backs up another. Some seed must fail with both off, but pass with only one off.
+//! - Progress: with the rule off, the same seeds must have more downtime or use more epochs (`Cost`).
 //!
 //! Switching off a single redundancy or progress rule must never lose data.
 
@@ -19,7 +20,7 @@ const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
 /// How many seeds must run without a safety violation when a redundancy or progress rule is switched off.
 const COMPARED_SEEDS: u64 = 150;
-/// If a seed only stalls the cluster (L1), this many more seeds are tried in search of a safety violation.
+/// After a seed that only stalls the cluster (L1), the search for a safety violation tries this many more.
 const EXTRA_SEEDS: u64 = 150;
 
 /// The number of seeds tried, and the text of the violation.
@@ -29,7 +30,7 @@ type Caught = (u64, String);
 #[derive(Debug)]
 pub struct Row {
     pub mutation: &'static Mutation,
-    /// The invariant that fails. For a redundancy rule, the invariant that fails when both rules are off.
+    /// The violation that was found. For a redundancy rule, it occurs with the backed-up rule off as well.
     pub caught: Option<Caught>,
     /// The text for the table's column "caught by", for a redundancy or progress rule.
     shown: String,
@@ -69,7 +70,7 @@ fn invariant(violation: &str) -> &str {
     violation.split(':').next().unwrap_or_default()
 }
 
-/// Whether this is a violation of safety rather than of liveness (L1 to L3).
+/// Whether a safety invariant was violated. The names of liveness invariants start with `L` (L1 to L3).
 fn is_loss(violation: &str) -> bool {
     !violation.starts_with('L')
 }
@@ -116,8 +117,8 @@ fn safety(mutation: &'static Mutation, from: u64, seeds: u64) -> Row {
     row(stands_still)
 }
 
-/// Finds the first seed that fails with both this rule and the rule `behind` off, but passes with only one of
-/// them off.
+/// Finds the first seed that fails with two rules off, but passes with only one of them off. The two are the
+/// mutation's rule and `behind`, the rule that it backs up.
 fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seeds: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
@@ -164,14 +165,14 @@ fn redundancy(mutation: &'static Mutation, behind: &'static str, from: u64, seed
     Row { mutation, caught, shown, wrong }
 }
 
-/// Runs the same seeds with and without the rule. Without it, nothing may be lost, and `cost` must rise.
+/// Runs the same seeds with and without the rule. Without the rule, `cost` must rise, but safety must hold.
 fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     let kind = mutation.kind();
     let (rules, world_rules) = mutation.rules();
     let (mut with, mut without) = (Sum::default(), Sum::default());
     let mut wrong = None;
-    // A mutation can name the faults that matter to it (`focus`). If it does, use only even seeds, because
-    // the simulator injects other faults, too, in runs with odd seeds.
+    // `focus` lists the faults that matter to this mutation. If there are any, use only even seeds: they get
+    // just those faults, while odd seeds get the other faults too.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
     for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));
@@ -185,7 +186,7 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
         without.add(&missing);
     }
     let (kept, missing) = (with.of(cost), without.of(cost));
-    // Require an increase of more than 10 %, which is beyond chance over this many seeds.
+    // Require an increase of more than 10 %. Over this many seeds, chance alone causes less than that.
     if wrong.is_none() && missing * 10 <= kept * 11 {
         wrong = Some(format!("it saves nothing: {with:?} with it, {without:?} without"));
     }
@@ -236,7 +237,7 @@ pub fn markdown(rows: &[Row]) -> String {
     table
 }
 
-/// Returns the document with this table between its markers, or appended if it has no markers.
+/// Returns `document` with `table` between `BEGIN` and `END`. Appends the table if those markers are missing.
 pub fn with_table(document: &str, table: &str) -> String {
     let block = format!("{BEGIN}\n\n{table}\n{END}");
     match (document.find(BEGIN), document.find(END)) {

@@ -6,10 +6,9 @@ use crate::dice::Dice;
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
     pub up: bool,
-    /// Per mille of announcements (messages between agents) that are lost, in addition to the network-wide
-    /// loss.
+    /// Per mille of announcements (messages between agents) that are lost, on top of `Network::loss`.
     pub loss: u64,
-    /// Per mille of announcements that are duplicated, in addition to the network-wide rate.
+    /// Per mille of announcements that are duplicated, on top of `Network::twice`.
     pub twice: u64,
     /// The maximum extra delay in milliseconds.
     pub delay: u64,
@@ -21,7 +20,7 @@ const HEALTHY: Link = Link { up: true, loss: 0, twice: 0, delay: 0 };
 pub struct Network {
     /// `links[from][to]`.
     links: Vec<Vec<Link>>,
-    /// Whether each member's link to the API server is up, in both directions.
+    /// For each member, whether its link to the API server is up. One flag covers both directions.
     api: Vec<bool>,
     /// Per mille of announcements that are lost.
     pub loss: u64,

@@ -1,15 +1,19 @@
-//! Models zero, one or two operator processes, each of the current or an older version, with a lagging cache.
+//! Models zero, one or two operator processes. Each runs the current or an older version, and has a cache
+//! that may lag.
 //!
-//! Only the operator's part in the protocol is modeled. It writes the users' settings for the members,
-//! empties the write route (the write Service's endpoint) when the pod behind it is gone (K3), deletes
-//! ("gives up") a volume whose node is gone (K14), and creates the record. In the product a Lease lets only
-//! one process act. Here both may act, because safety must not depend on that Lease. The operator is often
-//! down for a while, to test that a failover does not need it: members use the last settings that reached
-//! them (§1.4). After the cluster has recovered, the operator must write nothing (L2).
+//! Only the operator's part in the protocol is modeled. The operator:
+//! - passes the users' settings on to the members;
+//! - empties the write route (the write Service's endpoint) when the route's pod is gone (K3);
+//! - deletes ("gives up") a volume whose node is gone (K14);
+//! - creates the record before the first pod starts.
 //!
-//! As in the product, the record exists before the first pod, and the current version restores a deleted
-//! record from the members' copies (`lost_record.rs`). The older version replaces a deleted record with an
-//! uninitialised one (K15).
+//! In the product, a Lease lets only one operator process act. Here two may act, because safety must not
+//! depend on that Lease. The operator is often down for a while, to test that a failover works without it.
+//! Members then use the last settings that reached them (§1.4). After the cluster has recovered, the operator
+//! must write nothing (L2).
+//!
+//! If the record is deleted, the current version restores it from what the members have stored
+//! (`lost_record.rs`). The older version wrongly creates an uninitialised record instead (K15).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,13 +41,13 @@ struct CachedView {
 #[derive(Debug)]
 pub(crate) struct OperatorProcess {
     pub(crate) life: u64,
-    /// The process runs the older version. That version ignores pauses, forced promotions and priorities. It
-    /// also empties a route that does not point at the recorded leader, and creates a record whenever there
-    /// is none.
+    /// Whether the process runs the older version, which ignores pauses, forced promotions and priorities.
+    /// That version also empties the write route if it does not point at the recorded leader, and creates a
+    /// record whenever the record is missing.
     older: bool,
-    /// How far its view of the settings, the record and the route lags, in nanoseconds.
+    /// How far the process's cache of settings, record and write route lags, in nanoseconds.
     lag: u64,
-    /// The index into `Operators::wishes` of the newest settings that it has seen. Never decreases.
+    /// The newest settings that the process has seen, as an index into `Operators::wishes`. Never decreases.
     seen: usize,
     saw: Option<CachedView>,
 }
@@ -57,9 +61,9 @@ pub struct Operators {
     pub(crate) attempts: BTreeMap<u64, RebuildAttempt>,
     /// Why the last attempt to restore the record failed.
     pub(crate) not_rebuilt: Option<NotRebuilt>,
-    /// The users' settings, each with the time of the change.
+    /// Every version of the users' settings, each with the time when it was made.
     wishes: Vec<(u64, Rc<Settings>)>,
-    /// The settings that members watch, and how often they were written.
+    /// The settings that the operator has written for the members. `version` grows with each write.
     settings: Rc<Settings>,
     version: u64,
     pub writes: u64,
@@ -90,7 +94,7 @@ impl World {
         self.run_operators(&[(false, 0)]);
     }
 
-    /// Replaces all operator processes. Each pair is (runs the older version, lag).
+    /// Replaces all operator processes. `copies` has one `(older, lag)` pair for each new `OperatorProcess`.
     fn run_operators(&mut self, copies: &[(bool, u64)]) {
         let lives: Vec<u64> = copies.iter().map(|_| self.id()).collect();
         let Some(operators) = &mut self.operators else { return };
@@ -104,7 +108,7 @@ impl World {
         }
     }
 
-    /// Stops the operator, starts a second process or an older version, or lets its view lag behind.
+    /// Injects a fault: for a while the operator is down, runs twice, runs the older version, or lags.
     pub(crate) fn disturb_operators(&mut self) {
         let until = self.dice.millis(3_000, 25_000);
         let (what, lag) = (self.dice.between(0, 4), self.dice.millis(1_000, 12_000));
@@ -136,7 +140,7 @@ impl World {
         }
     }
 
-    /// Restarts the operator with a view that is read once and then stays stale for a while.
+    /// Restarts the operator with a cache that is filled once and then stays stale for a while.
     pub(crate) fn freeze_view_of_operators(&mut self) {
         let lag = self.dice.millis(13_000, 16_000);
         self.say(|| format!("FAULT a copy of the operator is {lag} ns behind"));
@@ -149,7 +153,7 @@ impl World {
     }
 
     /// Called after a user changed the settings. Each operator process sees the change after its own delay,
-    /// and members see what a process then writes. Without an operator, members get the change directly.
+    /// and then writes it for the members. Without an operator, members get the change directly.
     pub(crate) fn publish_settings(&mut self) {
         let wanted = Rc::new(self.settings.clone());
         let now = self.now;
@@ -184,8 +188,8 @@ impl World {
         self.operators = Some(all);
     }
 
-    /// Writes the settings object. Each member sees it after a random delay, except that `first`, a pair
-    /// (member, delay), sets the delay of one member.
+    /// Writes the settings for the members. Each member sees them after a random delay. `first` is an
+    /// optional `(member, delay)` pair that fixes the delay for one member.
     fn write_settings(&mut self, all: &mut Operators, settings: Rc<Settings>, first: Option<(usize, u64)>) {
         all.settings = settings;
         all.version += 1;
@@ -263,8 +267,8 @@ impl World {
         }
     }
 
-    /// The settings as members get them. During a pause, only `paused` changes. Members on lost nodes are
-    /// asked to leave.
+    /// Builds the members' settings from the users' settings (`wanted`), and marks members on lost nodes as
+    /// leaving. While the cluster is paused, keeps the previous settings (`told`) and only sets `paused`.
     fn render(&self, wanted: &Settings, told: &Settings, older: bool) -> Settings {
         if older {
             let priorities = std::collections::BTreeMap::new();
@@ -279,8 +283,8 @@ impl World {
         Settings { leaving, ..wanted.clone() }
     }
 
-    /// Empties the write route if its pod is gone. The pods are listed after the route was read, and the
-    /// write succeeds only if the route has not changed since (K3).
+    /// Empties the write route if the pod that it points at is gone. The pods are listed after the route was
+    /// read. The write succeeds only if the route has not changed since that read (K3).
     fn check_route(
         &mut self,
         all: &mut Operators,
@@ -300,7 +304,7 @@ impl World {
         }
     }
 
-    /// The write that empties the route takes effect.
+    /// Applies the write that `check_route` scheduled. `seen` is the route as the operator read it.
     pub(crate) fn empty_route(&mut self, seen: (Epoch, Boot)) {
         if self.api.down || (self.world_rules.route_compare && self.api.route != Some(seen)) {
             return;
@@ -311,8 +315,10 @@ impl World {
         self.count_write();
     }
 
-    /// Gives up a volume when its node is gone, another member leads, no electorate names the member, and
-    /// enough others are left (K14, S6).
+    /// Deletes the volume of a member whose node is gone, if all of these hold (K14, S6):
+    /// - Another member leads.
+    /// - No electorate names the lost member.
+    /// - At least `acks` members of the current electorate still have a pod.
     fn check_lost_nodes(&mut self, all: &mut Operators, record: &Rc<Record>) {
         let Some(leader) = record.leader.as_ref().filter(|_| record.phase == Phase::Running) else { return };
         let lost: Vec<(usize, MemberId)> = (0..self.member_count())
@@ -349,9 +355,9 @@ impl World {
         })
     }
 
-    /// Runs twice to give up a volume. The first run checks that the record still equals `seen`, and
-    /// schedules the second without `seen`. That run deletes the volume claim by its UID. The member then
-    /// starts elsewhere with an empty volume.
+    /// Deletes a volume in two calls. The first call checks that the record still equals `seen`, and
+    /// schedules a second call with `seen: None`. The second call deletes the volume claim by its UID. The
+    /// member then starts on another node with an empty volume.
     pub(crate) fn give_up(&mut self, m: usize, incarnation: Incarnation, seen: Option<Rc<Record>>) {
         let same = self.members.get(m).is_some_and(|member| member.promise.incarnation == incarnation);
         if self.api.down || !same || !self.is_node_lost(m) {
@@ -380,9 +386,9 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only an older version does (K15). This is
-    /// simulated only if every member has stored the newest record. Otherwise a member could not notice the
-    /// replacement, and no protocol survives that.
+    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). This is
+    /// simulated only if every member has stored the newest record. Otherwise a member might be unable to
+    /// detect the replacement, and no protocol could stay safe.
     fn create_record(&mut self, all: &mut Operators) {
         let all_know = self.members.iter().all(|member| {
             let kept = member.promise.last_record.as_ref();

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Runs `work` on `jobs` threads for each number in `0..count`, and stops early once `enough` returns true
-/// for a result. Returns the results sorted by number, and the CPU time of all threads in seconds.
+/// Runs `work` for each number in `0..count`, on `jobs` threads. Stops early once `enough` returns true for a
+/// result. Returns the results sorted by number, and the CPU time of all threads in seconds.
 pub fn all<T: Send>(
     jobs: usize,
     count: u64,

@@ -11,8 +11,8 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// Kills every process of this PostgreSQL. Written WAL survives. Clients never learn the outcome of
-    /// commits that were waiting.
+    /// Kills every PostgreSQL process of member `m`. WAL that was already written survives. Clients never
+    /// learn the outcome of commits that were waiting for standbys.
     pub fn kill_postgres(&mut self, m: usize) {
         let life = self.id();
         self.close_all(m);
@@ -42,8 +42,8 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Begins a start: as a standby if `primary` is `None`, otherwise as a primary with that value as its
-    /// `synchronous_standby_names`.
+    /// Begins to start PostgreSQL. If `primary` is `None`, the server starts as a standby. Otherwise it
+    /// starts as a primary, and `primary` holds its `synchronous_standby_names`.
     pub fn start_postgres(&mut self, m: usize, primary: Option<Names>) {
         let delay =
             if self.dice.permille(100) { self.dice.millis(500, 4000) } else { self.dice.millis(50, 400) };
@@ -107,7 +107,7 @@ impl World {
             self.kill_postgres(m);
             return;
         }
-        // A start syncs the data directory.
+        // At startup, PostgreSQL fsyncs the data directory.
         data.wal.flushed = data.wal.end();
         data.clean = false;
         data.control = data.backup_label.take().unwrap_or(data.control);
@@ -117,8 +117,8 @@ impl World {
                 // The standby accepts connections once it is consistent, and may still have WAL to replay.
                 let at = data.wal.end().saturating_sub(usize::try_from(behind).unwrap_or(0));
                 let stall = slow.then_some((now + until, at.max(data.consistent_at)));
-                // Sometimes the standby accepts no connections for a while (P29). A separate generator
-                // decides that, so that the rest of the simulation gets the same random numbers either way.
+                // Sometimes a standby accepts no connections for a while (P29). A separate random generator
+                // decides this, so that the numbers drawn by the rest of the simulation do not shift.
                 let mut dice = Dice::new(self.seed ^ record ^ 0x5A7E);
                 let silent = !self.calm && dice.permille(60);
                 let silent_until = if silent { now + dice.millis(2_000, 900_000) } else { 0 };
@@ -131,8 +131,8 @@ impl World {
                 self.measure_end_of_log(m);
             }
             PostgresState::Starting(None) => {
-                // Without `standby.signal`, crash recovery goes along the control file's timeline, and the
-                // server is writable after it (P24).
+                // `standby.signal` is missing, so PostgreSQL runs crash recovery on the control file's
+                // timeline and then accepts writes (P24).
                 let control = data.control;
                 data.wal.records.retain(|rec| rec.timeline <= control);
                 data.wal.flushed = data.wal.end();
@@ -154,12 +154,12 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Leaves recovery: writes the first WAL record of this start, with the id `record`, and flushes it.
+    /// Leaves recovery: writes and flushes the first WAL record as a primary. `record` is that record's id.
     fn become_primary(&mut self, m: usize, record: u64, timeline: u32, names: Names) {
         let Some(member) = self.members.get_mut(m) else { return };
         let (epoch, id) = (member.promise.last_epoch, member.id());
-        // The agent usually reads `fence_xid` (the next transaction id) at once, but its first session after
-        // a start may be slow.
+        // The agent usually reads `fence_xid` (the next transaction id) at once. Sometimes the read is late,
+        // because the agent's first session after a start is slow.
         let mut dice = Dice::new(self.seed ^ record);
         let late = !self.calm && dice.permille(200);
         let fence_read_at = self.now + if late { dice.millis(5, 400) } else { 0 };
@@ -228,17 +228,17 @@ impl World {
         let Some(data) = &mut member.data else { return };
         let consistent = data.wal.end() >= data.consistent_at;
         if rules.seal_stops_stream && member.standby().is_some_and(|standby| standby.conn.is_some()) {
-            // A walreceiver still runs and may write more. The driver measures the end of the log again
-            // later.
+            // A walreceiver still runs and may write more WAL. The driver measures the WAL's end again later.
             return;
         }
         let Some(data) = &mut member.data else { return };
         let (mut end, read) = (data.wal.position(), replayed >= data.wal.end());
         if !rules.measure_end {
-            // A deliberate bug: the position where replay is stalled counts as the end of the log (P8).
+            // Deliberate bug: report the replay position as the end of the WAL, even if replay lags (P8).
             end = data.wal.position_of(replayed);
         } else if !read {
-            // The driver may end the stall: it ends sessions that hold up replay, and resumes paused replay.
+            // Replay has not reached the end of the WAL, so try again later. The driver may unblock replay
+            // meanwhile, by ending the sessions that hold it up or by resuming it after a pause.
             if let Some(standby) = member.standby_mut().filter(|_| hurried) {
                 standby.stall = None;
             }
@@ -258,7 +258,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// Promotes: sets `synchronous_standby_names`, then ends recovery.
+    /// Begins a promotion, which sets `synchronous_standby_names` and then ends recovery.
     pub fn promote(&mut self, m: usize, timeline: u32, names: Names) {
         let delay = self.dice.millis(20, 150);
         let Some(member) = self.members.get_mut(m) else { return };
@@ -269,7 +269,7 @@ impl World {
             self.later(delay, Event::SignalRemoved { m, pg });
             return;
         }
-        // The startup process first ends the walreceiver, and starts no other.
+        // PostgreSQL's startup process first stops the walreceiver, and does not start a new one.
         standby.upstream = None;
         if let Some(conn) = standby.conn {
             self.close(conn);
@@ -278,8 +278,8 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Removes the signal file. The end-of-recovery record is not written yet, so after a crash at this point
-    /// the server starts writable on the old timeline, unless the signal file is created again (P24).
+    /// Removes `standby.signal` during a promotion, before the end-of-recovery record is written. If the
+    /// server crashes now, it restarts writable on the old timeline, unless the file is created again (P24).
     pub(crate) fn remove_signal_file(&mut self, m: usize, pg: u64) {
         let delay = if self.dice.permille(100) { self.dice.millis(50, 800) } else { self.dice.millis(1, 40) };
         let Some(member) = self.member_with_pg(m, pg) else {
@@ -292,9 +292,9 @@ impl World {
         self.on_promotion_step(m);
     }
 
-    /// Removes the history files left by an unfinished promotion. The agent writes ("plants") such files
-    /// before a promotion to make PostgreSQL skip their timelines. The removal runs before every start and
-    /// every change of upstream (P11).
+    /// Removes the timeline history files left by an unfinished promotion. The agent writes ("plants") these
+    /// files before a promotion, to make PostgreSQL skip their timelines. This function runs before every
+    /// start and every change of upstream (P11).
     pub fn clear_planted(&mut self, m: usize) {
         let remove = self.world_rules.remove_planted;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -325,7 +325,7 @@ impl World {
         self.recover_from_archive(m);
         self.judge_promoted(m);
         let Some(member) = self.members.get_mut(m) else { return };
-        // PostgreSQL takes the first timeline above its own that has no history file.
+        // PostgreSQL picks the next higher timeline for which no history file exists.
         let any = self.misreading == Some(Misreading::NextTimeline);
         let chosen = member.data.as_ref().map_or(timeline, |data| {
             let free = |id: &u32| any || !data.planted.contains(id);

@@ -1,8 +1,8 @@
 //! Models how members learn of the record through watches and reads, and store it in their promise.
 //!
 //! A watch may lag or skip events. Once a read has shown that the record is gone, a watch event only triggers
-//! another read. A slow disk delays storing the record, so an agent that restarts meanwhile knows only an
-//! older record. That matters when a deleted record is restored from what the members know.
+//! another read. A slow disk delays the write to the promise. An agent that restarts during this delay knows
+//! only an older record. This matters because a deleted record is restored from what the members know.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::member::{Member, SeenRecord};
 use crate::world::World;
 
 impl World {
-    /// Sends the new record to every watch, soon or late.
+    /// Sends the new record to every agent's watch, sometimes with a long delay.
     pub(crate) fn send_watch_events(&mut self) {
         let record = Rc::new(self.api.record.clone());
         let version = self.api.version;
@@ -53,11 +53,11 @@ impl World {
         }
     }
 
-    /// Writes `record`, the newest that the member has seen, to the member's promise (§2).
+    /// Writes `record` to the member's promise. It is the newest record that the member has seen (§2).
     fn keep_record(&mut self, m: usize, record: &ha::Record) {
         let now = self.now;
-        // A slow disk delays the write. If the agent still runs after the delay, it writes the newest record
-        // that it knows by then.
+        // Sometimes a slow disk delays the write. If the agent still runs after the delay, `finish_keeping`
+        // writes the newest record that the agent knows by then.
         let stalls = !self.calm && self.dice.permille(60);
         let until = if stalls { self.dice.millis(500, 4_000) } else { 0 };
         let agent = self.pod_mut(m).and_then(|pod| pod.agent.as_mut());
@@ -83,7 +83,7 @@ impl World {
         agent.keeping = false;
         let mut known = agent.known.as_ref().map(|known| known.record.clone());
         if agent.hidden == Some(Hidden::Missing) {
-            // The record has been deleted, so store the copy that the agent knew at its last decision.
+            // The record has been deleted, so store the version that the agent knew at its last decision.
             known = agent.kept.as_ref().and_then(|(_, kept)| kept.record.clone());
         }
         if let Some(known) = known {

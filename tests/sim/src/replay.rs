@@ -1,4 +1,4 @@
-//! Replays an agent's decision log, and checks that `decide` makes the same decisions from the same views.
+//! Replays an agent's decision log, and checks that `decide` makes the same decisions from the logged inputs.
 
 use anyhow::Context;
 use ha::Rules;
@@ -9,7 +9,7 @@ use crate::member::Member;
 use crate::mutation::WorldRules;
 use crate::world::World;
 
-/// One line of a log, as an agent writes it.
+/// Serializes one line of a decision log, as an agent writes it.
 pub fn line(line: &Line<'_>) -> String {
     let mut text = serde_json::to_string(line).unwrap_or_default();
     text.push('\n');

@@ -1,4 +1,4 @@
-//! Streaming replication: what a walsender sends, a walreceiver writes and flushes, and a reply confirms.
+//! Streaming replication: a walsender sends WAL, and a walreceiver writes it, flushes it and replies.
 
 use ha::Incarnation;
 
@@ -9,8 +9,8 @@ use crate::misreading::Misreading;
 use crate::wal::SimWalRecord;
 use crate::world::World;
 
-/// A stream between one run of a standby's PostgreSQL (`standby_pg`) and one run of its upstream's
-/// (`primary_pg`).
+/// A replication stream. `standby_pg` and `primary_pg` identify the PostgreSQL runs at its two ends, so a
+/// stream does not carry over to a restarted server.
 #[derive(Debug, Clone)]
 pub struct Conn {
     /// The standby's index in `World::members`.
@@ -44,18 +44,19 @@ impl World {
         let paused = standby.is_paused();
         let retry = self.dice.millis(100, 250);
         self.later(retry, Event::Connect { m, pg });
-        // The startup process starts walreceivers, and starts none while replay is paused.
+        // Only the startup process launches a walreceiver, and it does not do so while replay is paused.
         if paused {
             return;
         }
-        // Find the upstream by its boot, not its name: a real standby connects to an IP address, and so does
-        // not reach a new pod with the same name.
+        // Find the upstream by its boot, not by its name. A real standby connects to an IP address, so it
+        // does not reach a new pod with the same name.
         let life = |other: &Member| other.boot() == Some(upstream.boot);
         let p = self.members.iter().position(life);
         let Some(p) = p.filter(|p| self.net.passes(m, *p) && self.net.passes(*p, m)) else { return };
         let (Some(standby), Some(other)) = (self.members.get(m), self.members.get(p)) else { return };
         let (Some(ours), Some(theirs)) = (&standby.data, &other.data) else { return };
-        // A standby that is being promoted already has slots for its peers, and sends them its WAL (P27).
+        // The upstream must have a replication slot for this standby. An upstream that is still being
+        // promoted already has slots for its peers, and streams to them (P27).
         let admits = other.primary().map_or_else(
             || other.standby().is_some_and(|standby| standby.promoting.is_some()),
             |primary| primary.prepared.contains(&incarnation),
@@ -116,7 +117,7 @@ impl World {
         self.dice.between(MS / 5, most * MS)
     }
 
-    /// Sends all flushed WAL that has not been sent yet to the standbys of member `p`.
+    /// Sends member `p`'s standbys all the flushed WAL that they have not been sent yet.
     pub fn send_wal(&mut self, p: usize) {
         let Some(pg) = self.members.get(p).and_then(Member::pg_life) else { return };
         let ids: Vec<u64> = self
@@ -153,7 +154,7 @@ impl World {
     pub(crate) fn wal_arrives(&mut self, id: u64, start: usize, records: Vec<SimWalRecord>) {
         let Some(conn) = self.conns.get(&id).cloned() else { return };
         if !self.net.passes(conn.primary, conn.standby) {
-            // TCP sends it again.
+            // The link is down, so TCP retransmits later.
             self.later(100 * MS, Event::Wal { conn: id, start, records });
             return;
         }
@@ -282,7 +283,7 @@ impl World {
             primary.senders.remove(&conn.incarnation);
         }
         let mut again = false;
-        // A walreceiver that ends flushes what it has written.
+        // A walreceiver flushes what it has written before it exits.
         if let Some(member) = self.member_with_pg(conn.standby, conn.standby_pg)
             && member.standby().is_some_and(|standby| standby.conn == Some(id))
             && let Some(data) = &mut member.data
@@ -302,7 +303,8 @@ impl World {
         self.wake_agent(conn.standby);
     }
 
-    /// Closes the streams of a PostgreSQL that has ended. The other end may notice only at its timeout.
+    /// Closes the streams of a PostgreSQL that has ended. The other end of a stream may not notice until
+    /// `TIMEOUT` has passed.
     pub fn close_all(&mut self, m: usize) {
         let ids: Vec<u64> = self
             .conns
@@ -316,7 +318,7 @@ impl World {
             if !silent {
                 self.close(id);
             } else if standby_side && let Some(standby) = self.standby_mut(m) {
-                // The primary keeps the walsender of the vanished standby until its timeout.
+                // The standby is gone, but the primary keeps the walsender until `wal_sender_timeout`.
                 standby.conn = None;
             }
         }

@@ -18,13 +18,13 @@ use crate::world::World;
 const FAULT_PHASE: u64 = 60 * SECOND;
 /// How long the cluster may take to recover after the last fault (L1).
 const RECOVERY: u64 = 60 * SECOND;
-/// The time that a recovered cluster gets for its last changes, such as adding a member to the electorate.
+/// How long a recovered cluster may take for its last changes, such as adding a member to the electorate.
 const SETTLING: u64 = 5 * SECOND;
-/// How long the settled cluster must go without a write to the API server (L2).
+/// After `SETTLING`, the cluster must write nothing to the API server for this long (L2).
 const QUIET: u64 = 10 * SECOND;
 
-/// The weight of each fault in `SeedKind::focus` when the next fault is drawn. The weights of the other
-/// faults add up to about 500.
+/// The weight (relative frequency) of each fault in `SeedKind::focus`. For comparison, the weights of all
+/// other faults add up to about 500.
 const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
@@ -37,16 +37,17 @@ pub struct SeedOutcome {
     pub acknowledged: u64,
     pub elections: u64,
     pub epochs: u64,
-    /// The cluster needs a human, so L1 is not checked. Either every copy but the leader's is half-rewound,
-    /// or a leader that may still be running was lost together with the newest copy, or every copy is too far
-    /// behind for an asynchronous failover (§1, §2, §4 step 10).
+    /// The cluster needs a human, so recovery (L1) is not checked. The possible causes (§1, §2, §4 step 10):
+    /// - Every copy except the leader's is half-rewound.
+    /// - The newest copy was lost, and the leader that held it may still be running.
+    /// - Every copy is too far behind for an asynchronous failover.
     pub waits_for_human: bool,
     pub forced: u64,
-    /// The number of WAL records that clients relied on and that were lost in forced promotions.
+    /// How many WAL records were lost in forced promotions although clients relied on them.
     pub given_up: u64,
-    /// Writes of the record in the last ten seconds, after the cluster has recovered.
+    /// How often the record was written during `QUIET`, the last period of the run.
     pub late_writes: u64,
-    /// The total nanoseconds of all periods longer than a second in which no commit was acknowledged.
+    /// The total downtime in nanoseconds: the sum of all gaps of over a second between acknowledged commits.
     pub gaps: u64,
     /// Descriptions of the injected faults. Collected only for a trace or when faults are skipped.
     pub faults: Vec<String>,
@@ -58,7 +59,7 @@ pub struct SeedOutcome {
 pub struct SeedKind {
     pub faults: bool,
     pub asynchronous: bool,
-    /// Faults that are made much more frequent. Even-numbered seeds have only these, at longer intervals.
+    /// Faults that are made much more frequent. Even seeds get only these faults, at longer intervals.
     pub focus: &'static [&'static str],
 }
 
@@ -90,7 +91,7 @@ pub fn run_without(
 }
 
 /// A hash of everything that happens with this seed: decisions, actions, records, and every event with its
-/// time. One build always gives the same hash, in any process, thread and environment.
+/// time. For a given build and seed, the hash is the same in any process, thread and environment.
 pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     let mut world = prepared(seed, Rules::default(), WorldRules::default(), kind, false);
     world.digest = Some(RefCell::default());
@@ -104,7 +105,7 @@ pub fn digest(seed: u64, kind: SeedKind) -> u64 {
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
     let mut world = World::new(seed, rules, world_rules, trace);
     world.calm = !kind.faults;
-    // Even-numbered seeds get only the focused faults, at longer intervals, so that each can run its course.
+    // Even seeds get only the faults in `focus`, at longer intervals, so that faults rarely overlap.
     world.sparse = !kind.focus.is_empty() && seed.is_multiple_of(2);
     for (weight, (name, ..)) in world.weights.iter_mut().zip(faults::FAULTS) {
         if kind.focus.contains(&name) {
@@ -158,8 +159,8 @@ fn run_until(world: &mut World, until: u64) {
     while world.violation.is_none() && world.now < until && world.step() {}
 }
 
-/// Checks that a recovered cluster writes nothing after it has settled, except for lease renewals in
-/// asynchronous mode (L2). Returns how often the record was written.
+/// Checks that a recovered cluster writes nothing to the API server after `SETTLING`. Lease renewals in
+/// asynchronous mode are allowed (L2). Returns how often the record was written.
 fn late_writes(world: &mut World) -> u64 {
     run_until(world, FAULT_PHASE + RECOVERY + SETTLING);
     let (record, by_operators, epoch) = (world.api.version, operator_writes(world), world.api.record.epoch);
@@ -194,8 +195,8 @@ fn leader_has_last_copy(world: &World) -> bool {
     leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
 }
 
-/// Checks the recovered cluster: one primary with an open gate acknowledges commits, all members follow it,
-/// and the record is settled (L1).
+/// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. All
+/// other members must follow it, and the record must have a single, complete electorate.
 fn check_recovered(world: &mut World) {
     let Some(leader) = world.leader() else {
         world.report_violation("L1: nobody is recorded as leader".to_owned());
@@ -226,7 +227,7 @@ fn check_recovered(world: &mut World) {
             return;
         }
         let streams = member.standby().is_some_and(|standby| standby.conn.is_some());
-        // A member whose rewind failed waits for a human if there is no other copy (§4 step 10).
+        // A member whose rewind failed need not stream: it may be waiting for a human (§4 step 10).
         let given_up = member.promise.rewinding;
         if m != leader && !streams && !given_up {
             let state = member.pod.as_ref().map(|pod| format!("{:?}", pod.state));

@@ -1,10 +1,11 @@
-//! Runs scripted scenarios, each a regression test for a known failure: commands in, a transcript out.
+//! Runs scenarios. A scenario is a script for the simulated cluster, and a regression test for a known bug.
 //!
 //! A scenario file has comments (`#`), commands (`>`), and after each command its output. The runner
-//! regenerates the whole file from its comments and commands. The simulated cluster has no random faults. The
-//! simulation stops at the first violated invariant. The command `past I13` lets it continue past a violation
-//! of I13, to show the resulting loss. `until` waits for a condition, `expect` checks it, and `always` checks
-//! it throughout a period (`scenario/claims.rs`).
+//! regenerates the whole file from its comments and commands. The simulated cluster has no random faults.
+//!
+//! The simulation stops at the first violated invariant. To show the resulting loss, a command such as
+//! `past I13` lets it continue past violations of that invariant. `until` waits for a condition, `expect`
+//! checks a condition once, and `always` checks a condition throughout a period (`scenario/claims.rs`).
 
 mod claims;
 
@@ -237,7 +238,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             world.restore_record(old, version);
         }
         ["record", "acks", acks] => {
-            // Edits the record by hand. Neither the generation nor the Lease's spec reveals the edit.
+            // A manual edit of the record. It changes neither the generation nor the Lease's spec.
             world.api.newest = Some(world.api.record.clone());
             if let Some(newest) = world.api.record.electorates.last_mut() {
                 newest.acks = acks.parse()?;
@@ -268,7 +269,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             let m = member(world, name)?;
             anyhow::ensure!(world.force_delete(m), "{name} is no primary");
         }
-        // The leader has moved to another node, and a human confirms that its old life has ended.
+        // The leader's pod has moved to another node, and a human confirms that the old life has ended.
         ["attest"] => world.attest(),
         ["end-ghosts"] => {
             for z in world.member_count()..world.members.len() {
@@ -293,7 +294,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
             if let Some(member) = world.members.get_mut(m)
                 && let Some(data) = &mut member.data
             {
-                // To become consistent, the copy needs WAL that its leader had not flushed and never will.
+                // The copy can never become consistent: it needs WAL that its leader will never flush.
                 data.consistent_at = data.wal.end() + 1_000_000;
                 member.promise.catching_up = Some(data.wal.timeline());
             }

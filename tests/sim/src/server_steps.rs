@@ -11,9 +11,9 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// A client commits on this primary, which writes the WAL record and begins to flush it. The commit then
-    /// waits for the synchronous standbys unless it is `weak` (`synchronous_commit = local`). Returns the end
-    /// of the record, or `None` if it could not be written.
+    /// A client commits on primary `m`, which writes the commit's WAL record and begins to flush it. The
+    /// commit then waits for the synchronous standbys, unless it is `weak` (`synchronous_commit = local`).
+    /// Returns the end position of the WAL record, or `None` if it could not be written.
     pub(crate) fn commit_on(&mut self, m: usize, record: u64, weak: bool, flush: u64) -> Option<usize> {
         let now = self.now;
         let weak = weak && self.misreading != Some(Misreading::WeakCommitsWait);
@@ -35,8 +35,9 @@ impl World {
         Some(to)
     }
 
-    /// The upstream from which a rewound data directory gets the WAL that makes it consistent: the leader, if
-    /// it is on the timeline that the directory was rewound to and the member's promise allows its epoch.
+    /// After a rewind, a data directory must stream WAL to become consistent. Returns the leader as the
+    /// upstream for that. The leader must be on the timeline that the directory was rewound to, and the
+    /// member's promise must allow the leader's epoch.
     pub(crate) fn catch_up_from(&self, m: usize) -> Option<Upstream> {
         let member = self.members.get(m)?;
         let timeline = member.promise.catching_up?;
@@ -100,7 +101,7 @@ const CHECKPOINT_DISTANCE: usize = 5;
 
 impl Data {
     /// Models `pg_rewind` of this stopped server's directory. `source` is the directory of a running primary.
-    /// Does nothing while both control files show the same timeline, even if the logs differ (P22).
+    /// Does nothing if the two control files show the same timeline, even if the logs differ (P22).
     pub(crate) fn rewind_to(&mut self, source: &Self) {
         if self.control == source.control {
             return;
@@ -115,7 +116,8 @@ impl Data {
         let further = source.wal.flushed - common.min(source.wal.flushed);
         self.wal.records.extend(source.wal.records.iter().skip(common).take(further));
         self.wal.flushed = self.wal.end();
-        // The directory needs WAL up to the source's insert position, and must stream the unflushed part.
+        // The directory becomes consistent at the source's insert position. WAL that the source has not
+        // flushed yet is not copied, and must be streamed.
         self.consistent_at = source.wal.end();
         self.control = source.control;
         // `pg_rewind` copies all of `pg_wal`, including history files that the agent wrote for a promotion.

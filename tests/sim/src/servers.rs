@@ -1,8 +1,8 @@
-//! A few modeled servers without agents, record or random faults, to compare with real PostgreSQL servers.
+//! A few simulated PostgreSQL servers, to compare with real ones. They run without agents or random faults.
 //!
-//! This module runs the simulator's model of PostgreSQL one operation at a time, and reports the observable
-//! state once everything has settled. It adds no behavior of its own, so that `tests/differential` compares
-//! real servers with exactly the model that the simulator uses.
+//! This module runs the simulator's model of PostgreSQL one operation at a time. It reports the observable
+//! state once all delays have passed. It adds no behavior of its own, so `tests/differential` checks exactly
+//! the model that the simulator uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,9 @@ use crate::misreading::Misreading;
 use crate::mutation::WorldRules;
 use crate::world::World;
 
-/// How long the model runs after each operation, which is longer than all its delays and timeouts.
+/// How long the model runs after each operation. This is longer than any delay or timeout in the model.
 const SETTLE_TIME: u64 = 20 * SECOND;
-/// How long a frozen server stays frozen, which is longer than any sequence of operations.
+/// How long a frozen server stays frozen. This is longer than any sequence of operations takes.
 const FREEZE_TIME: u64 = 2_000 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct ServerObservation {
     pub control: u32,
     /// Rows that a new session reads.
     pub rows: BTreeSet<u32>,
-    /// Each former timeline, and how many of `rows` were written before that timeline ended.
+    /// For each former timeline, its id and how many of `rows` were written before it ended.
     pub history: Vec<(u32, usize)>,
     /// The index of the upstream.
     pub streams_from: Option<usize>,
@@ -82,7 +82,7 @@ pub struct ModelServers {
 
 impl ModelServers {
     /// Server 0 starts as a primary without synchronous standbys, and the others stream from it. `misreading`
-    /// adds a deliberate error to the model, to test that the comparison detects it.
+    /// adds a deliberate error to the model, to test that the comparison with real servers detects it.
     pub fn new(servers: usize, seed: u64, misreading: Option<Misreading>) -> Self {
         let rules = WorldRules {
             signal_before_start: false,
@@ -139,8 +139,8 @@ impl ModelServers {
         let life = member.pg_life().unwrap_or(0);
         // This WAL record stays unflushed until the next commit.
         self.write_other(m);
-        // Do not call `settle`: the stream to a frozen standby would time out meanwhile, and that standby
-        // would not be sent the commit that follows.
+        // Do not call `settle`: a frozen standby's stream would time out meanwhile, and the standby would
+        // then miss the commit that follows.
         self.transactions.insert(row, Transaction { server: m, life, at: None, ended: None });
     }
 
@@ -156,7 +156,7 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Cancels the wait of a commit, or ends its session (P2, P4).
+    /// Cancels a commit's wait for the standbys, or terminates its session if `ends_session` is set (P2, P4).
     pub fn cancel(&mut self, row: u32, ends_session: bool) {
         if self.outcome(row) != Some(Outcome::Waits) {
             return;
@@ -209,7 +209,7 @@ impl ModelServers {
         }
     }
 
-    /// Writes a WAL record that commits nothing, for a checkpoint or an open transaction.
+    /// Writes a WAL record that is not a commit. It stands for a checkpoint or an open transaction's change.
     fn write_other(&mut self, m: usize) {
         let record = self.world.id();
         let Some(member) = self.world.members.get_mut(m) else { return };
@@ -228,12 +228,13 @@ impl ModelServers {
         }
     }
 
-    /// Sets `synchronous_standby_names` on a running primary, reloads, and checkpoints unless the
-    /// checkpointer is suspended.
+    /// Sets `synchronous_standby_names` on a running primary and reloads its configuration. Then runs a
+    /// checkpoint, unless the checkpointer is suspended.
     pub fn set_names(&mut self, m: usize, names: Names) {
         self.world.set_names(m, names);
         if self.held.contains(&m) {
-            // Only the checkpointer puts names into effect (P5). This voids the queued `NamesInForce` event.
+            // The new value takes effect only when the checkpointer runs (P5). Raising `changes` cancels the
+            // `NamesInForce` event that was just queued.
             if let Some(primary) = self.world.primary_mut(m) {
                 primary.changes += 1;
             }
@@ -282,7 +283,7 @@ impl ModelServers {
         if control {
             self.world.start_postgres(m, Some(names));
         } else {
-            // The control file's timeline is older than the WAL's, and crash recovery follows it (P24).
+            // The control file has an older timeline than the WAL. Crash recovery uses the older one (P24).
             self.world.start_postgres(m, None);
             self.settle();
             self.world.set_names(m, names);
@@ -290,7 +291,7 @@ impl ModelServers {
         self.settle();
     }
 
-    /// Starts a stopped directory as a standby.
+    /// Starts a stopped server as a standby.
     pub fn start_standby(&mut self, m: usize, upstream: Option<usize>) {
         if let Some(data) = self.world.data_mut(m) {
             data.signal = true;
@@ -305,7 +306,7 @@ impl ModelServers {
         }
     }
 
-    /// Lets a running standby stream from another server, and reloads.
+    /// Points the `primary_conninfo` of the running standby `m` at server `p`, and reloads.
     pub fn follow(&mut self, m: usize, p: usize) {
         let Some(upstream) = self.world.members.get(p) else { return };
         let boot = ha::Boot(p as u64 + 1);
@@ -334,7 +335,7 @@ impl ModelServers {
         self.world.net.passes(a, b)
     }
 
-    /// Promotes a standby after writing history files that make it skip timelines; `above` is how many (P11).
+    /// Promotes a standby. First writes history files that make it skip the next `above` timelines (P11).
     pub fn promote(&mut self, m: usize, above: u32, names: Names) {
         let Some(timeline) = self.data(m).map(|data| data.wal.timeline().0 + 1 + above) else { return };
         self.world.plant(m, Timeline(timeline));
@@ -359,7 +360,7 @@ impl ModelServers {
         }
     }
 
-    /// Replaces a stopped directory by a base backup of a running primary.
+    /// Replaces the data directory of the stopped server `m` by a base backup of the running primary `from`.
     pub fn clone_from(&mut self, m: usize, from: usize) {
         self.checkpoint(from);
         self.settle();
@@ -391,7 +392,8 @@ impl ModelServers {
         let Some(member) = self.world.members.get_mut(m) else { return };
         if freeze {
             member.pg_frozen = now + FREEZE_TIME;
-            // Advance by less than the replication timeout, so that this server is still sent the next WAL.
+            // Advance the time by less than the replication timeout, so that the frozen server keeps its
+            // stream and is still sent new WAL.
             self.run_until(now + SECOND);
         } else {
             let end = member.pg_frozen;
@@ -422,7 +424,7 @@ impl ModelServers {
         }
     }
 
-    /// The server that a running standby's `primary_conninfo` names.
+    /// The upstream in the `primary_conninfo` of the running standby `m`.
     pub fn upstream(&self, m: usize) -> Option<usize> {
         let upstream = self.world.members.get(m)?.standby()?.upstream.as_ref()?;
         usize::try_from(upstream.boot.0).ok()?.checked_sub(1)
@@ -434,7 +436,7 @@ impl ModelServers {
         ours.wal.common(&theirs.wal) < ours.wal.end()
     }
 
-    /// Whether the two logs differ on the same timeline, which PostgreSQL cannot detect (P11, P24).
+    /// Whether the WAL of `a` and `b` diverges within one timeline. PostgreSQL cannot detect this (P11, P24).
     pub fn conflicts(&self, a: usize, b: usize) -> bool {
         let (Some(a), Some(b)) = (self.data(a), self.data(b)) else { return false };
         let common = a.wal.common(&b.wal);
@@ -509,7 +511,7 @@ impl ModelServers {
     }
 
     fn run_until(&mut self, end: u64) {
-        // Queue a dummy event (a keepalive for no stream), so that time reaches `end` without other events.
+        // Time advances only with events, so queue a dummy at `end`: a keepalive for a nonexistent stream.
         self.world.queue.push(end, Event::Keepalive { conn: u64::MAX });
         let everybody: Vec<Incarnation> = (0..self.count()).map(|m| self.incarnation(m)).collect();
         while self.world.now < end && self.world.step() {

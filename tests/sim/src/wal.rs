@@ -1,12 +1,12 @@
 //! The write-ahead log of one data directory: a list of records, each one unit of LSN long.
 //!
-//! A crash of the process keeps everything that was written. A power cut keeps what was flushed, and perhaps
-//! a part of the rest.
+//! All written WAL survives a crash of PostgreSQL. After a power cut, only the flushed WAL is sure to remain,
+//! though part of the unflushed WAL may remain too.
 
 use ha::{Lsn, Position, Timeline};
 
-/// One WAL record. It names its predecessor, so two logs that share a record also share everything before it.
-/// The check of I11 uses this link to detect WAL that is appended to the wrong log.
+/// One WAL record. It names its predecessor, so two logs that share a record also share all earlier records.
+/// The simulator uses `prev` to detect a standby that appends streamed WAL to a log that has diverged (I11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SimWalRecord {
     pub id: u64,
@@ -48,7 +48,7 @@ impl Wal {
         self.position_of(self.end())
     }
 
-    /// The record that ends at this position.
+    /// The record that ends at position `end`.
     pub fn at(&self, end: usize) -> Option<SimWalRecord> {
         end.checked_sub(1).and_then(|index| self.records.get(index)).copied()
     }

@@ -20,11 +20,11 @@ use crate::network::Network;
 use crate::operator::Operators;
 use crate::replication::Conn;
 
-/// How many kinds of fault, from the start of `FAULTS`, draw their random weight from the main generator. The
-/// rest use a separate one (see `weights`).
+/// The first `FIRST_FAULTS` entries of `FAULTS` draw their weights from the main random generator. Later
+/// entries use a separate generator (see `weights`).
 const FIRST_FAULTS: usize = 19;
 
-/// A scenario's transcript shows the trace lines that contain one of these texts.
+/// A trace line appears in a scenario's transcript if it contains one of these texts.
 const TRANSCRIPT_KEYWORDS: [&str; 12] = [
     "FAULT",
     "RECORD",
@@ -54,62 +54,62 @@ pub struct World {
     pub conns: BTreeMap<u64, Conn>,
     /// The settings that users want.
     pub settings: Settings,
-    /// Switches that turn single safety rules of `ha::decide` off, to test that the simulator notices.
+    /// Switches that disable individual safety rules of `ha::decide`, to test that the simulator notices.
     pub rules: Rules,
-    /// The same for rules of the driver, the operator and PostgreSQL.
+    /// Like `rules`, but for the rules of the driver, the operator and PostgreSQL.
     pub world_rules: WorldRules,
-    /// A deliberate error in the model of PostgreSQL, to test that the comparison with real servers finds it.
+    /// A deliberate error in the model of PostgreSQL, to test that `tests/differential` detects it.
     pub misreading: Option<Misreading>,
     pub oracle: Oracle,
     /// Print the trace to stdout.
     pub trace: bool,
     /// The first violated invariant.
     pub violation: Option<String>,
-    /// The invariants whose violation does not end the scenario, and whether each has been violated yet.
+    /// The invariants that a scenario may violate without stopping. The value is true after a violation.
     pub(crate) past: BTreeMap<String, bool>,
     /// No more faults are injected.
     pub calm: bool,
     pub events: u64,
-    /// Per mille of commits that wait for no standby, and so have no durability guarantee (P15).
+    /// Per mille of commits that do not wait for a standby, and so have no durability guarantee (P15).
     pub weak_commits: u64,
-    /// The value of `weak_commits` while no fault has changed `synchronous_commit`.
+    /// The normal value of `weak_commits`, which applies unless a fault has changed `synchronous_commit`.
     pub(crate) weak_usually: u64,
     /// The operator's processes. If `None`, members get the settings directly.
     pub operators: Option<Operators>,
     pub seed: u64,
     pub fault_count: u64,
-    /// The sequence numbers of faults to skip, to reduce a failing run to the faults that it needs.
+    /// The sequence numbers of faults to skip. Used to shrink a failing run to the faults that cause it.
     pub skip: BTreeSet<u64>,
-    /// Agents keep their decision logs.
+    /// Whether agents keep decision logs.
     pub logs: bool,
-    /// Whether `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`, instead of only faults.
+    /// If set, `notes` collects the trace lines that match `TRANSCRIPT_KEYWORDS`, in addition to faults.
     pub transcript: bool,
     /// The collected trace lines, if collecting is on.
     pub notes: Option<RefCell<Vec<String>>>,
-    /// The newest copy of the data was lost with a leader that may still be running, so the cluster waits for
-    /// a human.
+    /// The cluster waits for a human. Either the newest copy was lost while its leader may still be running,
+    /// or a mix-up of volumes needs a manual repair.
     pub lost_leader: bool,
     /// The relative frequency of each kind of fault in this world.
     pub weights: [u64; FAULTS.len()],
     /// Members whose next change of `synchronous_standby_names` is slow.
     pub(crate) slow_names: BTreeSet<usize>,
-    /// The two members that run on each other's volume.
+    /// The two members whose volumes a fault has swapped.
     pub(crate) mixed_up: Option<(usize, usize)>,
-    /// The standby from which a fault hides the leader's lease renewals. The fault ends when it seals itself.
+    /// A standby that a fault keeps from seeing the leader's lease renewals, until the standby seals.
     pub(crate) blind: Option<usize>,
-    /// A member whose agent was killed. It will be cut off as soon as its new agent has read the record.
+    /// A member whose agent was killed. The member is cut off as soon as its new agent has read the record.
     pub(crate) forgetful: Option<usize>,
     /// A hash of everything that happened, to compare two runs of one seed.
     pub(crate) digest: Option<RefCell<DefaultHasher>>,
     /// Faults come at longer intervals, so that they rarely overlap.
     pub sparse: bool,
-    /// Faults that are waiting for a certain event, such as a step of a promotion.
+    /// Faults that will be injected when a certain event happens, such as a step of a promotion.
     pub(crate) triggers: BTreeMap<Moment, Trigger>,
     pub(crate) ids: u64,
 }
 
 impl World {
-    /// A new cluster of two to five members whose pods are about to start, with an uninitialised record.
+    /// A new cluster of two to five members. Its record is uninitialised, and its pods are about to start.
     pub fn new(seed: u64, rules: Rules, world_rules: WorldRules, trace: bool) -> Self {
         let members = usize::try_from(Dice::new(!seed).between(2, 5)).unwrap_or(3);
         Self::of(members, seed, rules, world_rules, trace)
@@ -215,7 +215,7 @@ impl World {
         world
     }
 
-    /// Adds members with empty volumes, clocks of their own, and pods that start soon.
+    /// Adds members. Each gets an empty volume, its own clock, and a pod that starts soon.
     fn add_members(&mut self, names: Vec<MemberName>) {
         for (m, name) in names.into_iter().enumerate() {
             let incarnation = Incarnation(self.dice.number());
@@ -264,7 +264,8 @@ impl World {
         self.members.get_mut(m)?.pod.as_mut()
     }
 
-    /// Member `m`'s agent, if it still runs. `life` is the id of one agent process, not of the member's life.
+    /// Member `m`'s agent, if the agent process with the id `life` still runs. Here `life` identifies one run
+    /// of the agent, not a life of the member.
     pub(crate) fn agent_mut(&mut self, m: usize, life: u64) -> Option<&mut Agent> {
         self.members.get_mut(m)?.agent_mut(life)
     }
@@ -277,7 +278,7 @@ impl World {
         self.members.get_mut(m)?.standby_mut()
     }
 
-    /// Member `m`, if the PostgreSQL process with the id `pg` is still its current one.
+    /// Member `m`, if `pg` still identifies its current run of PostgreSQL.
     pub(crate) fn member_with_pg(&mut self, m: usize, pg: u64) -> Option<&mut Member> {
         self.members.get_mut(m).filter(|member| member.pg_life() == Some(pg))
     }
@@ -335,7 +336,7 @@ impl World {
         self.queue.push(self.now + delay, event);
     }
 
-    /// Until when the process that handles this event is frozen.
+    /// The time until which the process that handles `event` is frozen.
     fn frozen_until(&self, event: &Event) -> u64 {
         let agent = |m: usize| self.members.get(m).map_or(0, |member| member.agent_frozen);
         let pg = |m: usize| self.members.get(m).map_or(0, |member| member.pg_frozen);
@@ -365,7 +366,7 @@ impl World {
             | Event::NamesInForce { m, .. } => pg(*m),
             Event::Wal { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.standby)),
             Event::Reply { conn, .. } => self.conns.get(conn).map_or(0, |conn| pg(conn.primary)),
-            // The supervisor is frozen together with the whole pod, or alone.
+            // The supervisor can be frozen alone. It is also frozen while both agent and PostgreSQL are.
             Event::Supervise { m, .. } => agent(*m).min(pg(*m)).max(supervisor(*m)),
             Event::AgentStart { m, .. } => supervisor(*m),
             _ => 0,
@@ -479,7 +480,7 @@ impl World {
         self.later(500 * MS, Event::Supervise { m, pod: boot });
     }
 
-    /// PID 1 restarts the agent, and kills PostgreSQL when the agent is silent (§5).
+    /// Runs the supervisor's periodic check, which kills PostgreSQL if the agent is silent too long (§5).
     fn supervise(&mut self, m: usize, pod: u64) {
         let now = self.now;
         let Some(member) = self.members.get_mut(m) else { return };
@@ -521,7 +522,8 @@ impl World {
 /// Draws the weight of each kind of fault for this world. Some become frequent, and some never happen.
 fn weights(seed: u64, dice: &mut Dice) -> [u64; FAULTS.len()] {
     let mut weights = [0; FAULTS.len()];
-    // Later kinds use a separate generator, so that adding a kind does not change a seed's cluster.
+    // Kinds after the first `FIRST_FAULTS` use a separate generator. Adding a kind then does not shift the
+    // main generator's numbers, so each seed keeps its cluster.
     let mut later = Dice::new(seed ^ 0x5EED);
     for (kind, (weight, (_, usual, _))) in weights.iter_mut().zip(FAULTS).enumerate() {
         let dice = if kind < FIRST_FAULTS { &mut *dice } else { &mut later };

@@ -1,9 +1,11 @@
-//! Zombies: old servers that keep running beside the new life of their member, with the same incarnation
-//! (§2).
+//! Zombies are old servers that still run beside their member's new server, with the same incarnation (§2).
 //!
-//! Backends outlive their postmaster by seconds (P7). A pod that was force-deleted on an unreachable node
-//! keeps running there, with a volume that is attached twice. A zombie keeps its streams, its sessions and
-//! its own copy of the volume. It ends when its PostgreSQL ends.
+//! There are two causes:
+//! - Backends outlive their postmaster by seconds (P7).
+//! - A pod that was force-deleted on an unreachable node keeps running there. Its volume is attached twice.
+//!
+//! A zombie is an extra entry in `World::members`. It keeps its streams and sessions, and gets its own copy
+//! of the volume. It ends when its PostgreSQL ends.
 
 use ha::Boot;
 
@@ -19,9 +21,9 @@ impl World {
         self.members.iter().take_while(|member| !member.zombie).count()
     }
 
-    /// Turns this member's primary into a zombie. With `whole_pod` (a force-deleted pod), the agent goes with
-    /// the zombie. Otherwise only the postmaster died, and the agent stays with the member. Returns the
-    /// zombie's index, or `None` if the member is not a primary.
+    /// Turns this member's primary into a zombie. If `whole_pod` is set, the pod was force-deleted, and the
+    /// agent moves to the zombie too. Otherwise only the postmaster died, and the member keeps the agent.
+    /// Returns the zombie's index, or `None` if the member is not a primary.
     fn leave_zombie(&mut self, m: usize, whole_pod: bool) -> Option<usize> {
         let (z, life) = (self.members.len(), self.id());
         let member = self.members.get_mut(m)?;
@@ -110,7 +112,7 @@ impl World {
         self.later(lives, Event::Heal(Heal::Zombie(z)));
     }
 
-    /// Deletes the pod by force. The member starts on another node, while the old pod runs on.
+    /// Force-deletes the pod. The member starts on another node, while the old pod keeps running.
     pub fn force_delete(&mut self, m: usize) -> bool {
         let delay = self.dice.millis(300, 8_000);
         let lives = self.dice.millis(3_000, 25_000);
@@ -133,8 +135,8 @@ impl World {
         self.kill_postgres(z);
     }
 
-    /// Gives the member the WAL that its zombie's backends wrote, because in reality member and zombie share
-    /// one directory. Does nothing if a new server has started since.
+    /// Gives a member the WAL written by its zombie `z`, because in reality member and zombie share one data
+    /// directory. Does nothing if the member has started a new server in the meantime.
     pub(crate) fn merge_zombie_log(&mut self, z: usize) {
         let Some(zombie) = self.members.get(z).filter(|zombie| zombie.pod.is_some()) else { return };
         let boot: Option<Boot> = zombie.pod.as_ref().filter(|pod| pod.beat == u64::MAX).map(|pod| pod.boot);
@@ -161,15 +163,15 @@ impl World {
         (self.member_count()..self.members.len()).filter(|z| self.boot(*z) == Some(boot)).collect()
     }
 
-    /// Ends every process of an older PostgreSQL in this pod, as the driver does before a start.
+    /// Ends all leftover PostgreSQL processes in this pod, as the driver does before it starts a server.
     pub fn end_zombies_beside(&mut self, m: usize) {
         for z in self.zombies_beside(m) {
             self.end_zombie(z);
         }
     }
 
-    /// Gives a starting server the WAL of the old backends that still run in its pod. Called only if
-    /// `end_every_process` is switched off, the rule that the driver ends those backends before a start.
+    /// Gives a starting server the WAL of the old backends that still run in its pod. Normally the driver
+    /// ends those backends first, so this is called only if the rule `end_every_process` is switched off.
     pub fn start_over_zombies(&mut self, m: usize) {
         for z in self.zombies_beside(m) {
             self.merge_zombie_log(z);

@@ -9,7 +9,7 @@ use crate::misreading::Misreading;
 use crate::world::World;
 
 impl World {
-    /// Sets new names. Some processes use them at once, and the rest after a delay.
+    /// Changes the names. Some PostgreSQL processes use the new value at once, the rest only after a delay.
     pub fn set_names(&mut self, m: usize, names: Names) {
         let stalled = self.dice.permille(150);
         let delay = if stalled { self.dice.millis(400, 4_000) } else { self.dice.millis(5, 300) };
@@ -43,7 +43,7 @@ impl World {
         self.wake_agent(m);
     }
 
-    /// A client writes to a random primary whose gate is open, even one that is cut off.
+    /// A client writes to a random primary whose gate is open, even if that primary is partitioned away.
     pub(crate) fn client_write(&mut self) {
         let next = self.dice.millis(5, 60);
         self.later(next, Event::ClientWrite);
@@ -83,7 +83,8 @@ impl World {
         self.acknowledge_commits(m);
     }
 
-    /// A client cancels its wait and gets a warning. The commit is neither acknowledged nor undone (P2).
+    /// A client cancels its wait for the standbys and gets a warning. The commit is neither acknowledged nor
+    /// undone (P2).
     pub(crate) fn cancel(&mut self, m: usize, pg: u64, at: usize) {
         let Some(member) = self.member_with_pg(m, pg) else {
             return;
@@ -95,7 +96,7 @@ impl World {
         }
     }
 
-    /// A client reads from every primary whose gate is open, even a deposed one (S8).
+    /// A client reads from every primary whose gate is open, even if that primary no longer leads (S8).
     pub(crate) fn client_read(&mut self) {
         let next = self.dice.millis(50, 800);
         self.later(next, Event::ClientRead);
@@ -109,7 +110,7 @@ impl World {
         }
     }
 
-    /// Acknowledges the commits that need not wait any longer.
+    /// Acknowledges each waiting commit that the primary and enough standbys have flushed.
     pub fn acknowledge_commits(&mut self, m: usize) {
         let Some(member) = self.members.get(m) else { return };
         let (Some(primary), Some(data)) = (member.primary(), &member.data) else { return };
@@ -137,7 +138,7 @@ impl World {
             if *at > data.wal.flushed {
                 break;
             }
-            // While the names change, some processes use the old ones and some the new ones.
+            // During a change, both the old and the new names are in use, so either may release the commit.
             let mut in_use = std::iter::once(&primary.names).chain(&primary.next_names);
             if let Some(names) = in_use.find(|names| lets(names, *at)) {
                 released.push((*at, names.clone()));

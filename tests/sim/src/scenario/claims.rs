@@ -1,8 +1,8 @@
 //! The conditions that a scenario waits for or checks. A scenario is a script for the simulated cluster.
 //!
-//! A failed condition is an error even when the scenarios' expected output is regenerated, so that no
-//! scenario silently stops testing what it was written for. An unknown condition is an error, too: if it
-//! counted as false, `not` with a misspelled condition would always hold.
+//! A failed condition is an error even while the expected output of the scenarios is being regenerated.
+//! Otherwise a scenario could silently stop testing what it was written for. An unknown condition is an
+//! error, too. If it counted as false, `not` followed by a misspelled condition would always hold.
 
 use anyhow::Context;
 use ha::{Gate, MemberName, Names};
@@ -87,7 +87,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
         }
         ["cloning", name] => busy(world, name)? == Some(LongAct::Clone),
         ["acknowledged"] => world.now.saturating_sub(world.oracle.acknowledged_at) <= SECOND,
-        // This member acknowledged the most recent commit.
+        // `name` acknowledged the most recent commit.
         ["acknowledges", name] => {
             let last = world.oracle.acknowledged_on.and_then(|m| world.members.get(m));
             last.map(|member| &member.name) == Some(&find_member(world, name)?.name)
@@ -104,7 +104,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
             let (ends, _, common) = logs(world, name, other)?;
             common < ends
         }
-        // The WAL of `name` is longer than that of `other`, whatever its content.
+        // `name` has more WAL than `other`. The content is not compared.
         ["longer", name, other] => {
             let (ends, others, _) = logs(world, name, other)?;
             ends > others
@@ -113,7 +113,7 @@ pub(super) fn holds(world: &World, words: &[&str]) -> anyhow::Result<bool> {
     })
 }
 
-/// The member of this name. Ignores zombies, which are old processes of a member that still run.
+/// The member with this name. Ignores zombies: leftover processes of a member that are still running.
 fn find_member<'a>(world: &'a World, name: &str) -> anyhow::Result<&'a Member> {
     let name = MemberName(name.to_owned());
     world
